@@ -61,16 +61,16 @@ impl ReportCapacity {
         }
     }
 
-    /// Returns the series that fit and the number of omitted series per source. The sources in `first` have
-    /// priority. If a series key occurs with two metric kinds, only the kind that sorts first is included.
+    /// Returns the series that fit and the number of omitted series per source. `priority_sources` go first.
+    /// If a series key occurs with two metric kinds, only the kind that sorts first is included.
     pub(crate) fn allocate(
         self,
-        mut kinds: SortedSummaries,
-        first: &BTreeSet<SourceId>,
+        mut summaries: SortedSummaries,
+        priority_sources: &BTreeSet<SourceId>,
         rules: Rules,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
         let mut left_out: BTreeMap<SourceId, usize> = BTreeMap::new();
-        kinds.dedup_by(|((key, kind), _), ((before, kind_before), _)| {
+        summaries.dedup_by(|((key, kind), _), ((before, kind_before), _)| {
             // The kinds are compared first, because that is much cheaper than comparing keys.
             let is_second_kind = kind != kind_before && key == before;
             if is_second_kind {
@@ -78,16 +78,19 @@ impl ReportCapacity {
             }
             is_second_kind
         });
-        let sizes: Vec<usize> = kinds
+        let sizes: Vec<usize> = summaries
             .iter()
             .map(|((key, _), summary)| borsh::object_length(&(key, summary)).unwrap_or(self.bytes))
             .collect();
-        let series = kinds.into_iter().map(|((key, _), summary)| (key, summary));
+        let series = summaries.into_iter().map(|((key, _), summary)| (key, summary));
+
+        // Usually everything fits, and no ranking is needed.
         if sizes.len() <= self.series && sizes.iter().sum::<usize>() <= self.bytes {
             return (WindowSummary { series: series.collect() }, left_out);
         }
-        let candidates = self.rank_candidates(series.zip(sizes), first, rules);
+        let candidates = self.rank_candidates(series.zip(sizes), priority_sources, rules);
         let named_count = candidates.partition_point(|candidate| !candidate.is_other);
+        // Reserve capacity for the sources that no policy names, but no more than they need.
         let others = &candidates[named_count..];
         let others_bytes: usize = others.iter().map(|candidate| candidate.bytes).sum();
         let reserve = Self {
@@ -101,6 +104,7 @@ impl ReportCapacity {
         for (count, reserve) in [(named_count, reserve), (usize::MAX, Self::default())] {
             let mut needed = taken.bytes;
             for CandidateSeries { bytes, key, summary, .. } in candidates.by_ref().take(count) {
+                // Omitted series count too, so that no smaller series of a later rank takes their place.
                 needed += bytes;
                 if taken.series < self.series - reserve.series && needed <= self.bytes - reserve.bytes {
                     taken = Self { series: taken.series + 1, bytes: needed };
@@ -113,22 +117,23 @@ impl ReportCapacity {
         (WindowSummary { series: series.into_iter().collect() }, left_out)
     }
 
-    /// Orders series for admission to a report: the sources in `first` before the others, and then by rank.
-    /// `series` must be in key order, each with its size in bytes.
+    /// Orders series for admission to a report: those of `priority_sources` before the others, and then by
+    /// rank. `series` must be in key order, each with its size in bytes.
     fn rank_candidates(
         self,
         series: impl ExactSizeIterator<Item = ((SeriesKey, SeriesSummary), usize)>,
-        first: &BTreeSet<SourceId>,
+        priority_sources: &BTreeSet<SourceId>,
         rules: Rules,
     ) -> Vec<CandidateSeries> {
         let mut candidates: Vec<CandidateSeries> = Vec::with_capacity(series.len());
         let mut needed_by_source = Self::default();
         let mut is_other = false;
         for ((key, summary), bytes) in series {
+            // A series ranks by what its source needs up to it, so small sources fit completely.
             let starts_source = candidates.last().is_none_or(|previous| previous.key.source != key.source);
             if starts_source {
                 needed_by_source = Self::default();
-                is_other = !first.contains(&key.source);
+                is_other = !priority_sources.contains(&key.source);
             }
             needed_by_source.series += 1;
             needed_by_source.bytes += bytes;

@@ -97,6 +97,7 @@ impl Catalog {
     /// Updates a metric's entry, creating it if there is capacity. `is_read` is true if a policy names the
     /// metric and its source.
     fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut CatalogMetric)) {
+        // Clients can make up source names, so only a source that a policy reads is exempt from the limit.
         if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
             self.sources.insert(id.clone(), CatalogSource::default());
         }
@@ -131,27 +132,29 @@ impl Catalog {
         set_versioned(&mut self.version, &mut source.is_periodic, true);
     }
 
-    /// Records which metrics are in the window that ends at `now`, with their export intervals and units, under rules 4.
+    /// Records the export interval and time unit of each metric in the window that ends at `now`, and marks
+    /// the periodic metrics that the window lacks as missing. Only rules 4 use it.
     pub(crate) fn record_export_intervals(
         &mut self,
         summaries: &[((SeriesKey, MetricKind), SeriesSummary)],
         window: Millis,
         now: UnixMillis,
     ) {
-        let stated_interval = |(_, summary): &(_, SeriesSummary)| {
+        let known_interval = |(_, summary): &(_, SeriesSummary)| {
             let SeriesSummary::Combined(series) = summary else { return None };
             (series.interval > Millis::ZERO).then_some(series.interval)
         };
         for series in summaries
             .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source)
         {
-            let longest = series.iter().filter_map(stated_interval).max();
+            let longest = series.iter().filter_map(known_interval).max();
             let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
             let ((key, _), _) = &series[0];
             let metric =
                 self.sources.get_mut(&key.source).and_then(|source| source.metrics.get_mut(&key.name));
             let Some(metric) = metric else { continue };
             metric.last_reported = now;
+            // A window that states no unit or interval keeps the earlier one.
             let unit = unit.or(metric.time_unit);
             set_versioned(&mut self.version, &mut metric.time_unit, unit);
             let Some(longest) = longest else { continue };
@@ -280,6 +283,7 @@ impl Catalog {
         }
     }
 
+    /// Stores a histogram's bucket bounds, if they have changed and the source has capacity for them.
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
         self.mark_buckets(source, name);
         let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };
@@ -348,6 +352,7 @@ impl Catalog {
         let name = indicator.selector.name.escape_debug();
         let statistic = indicator.statistic.as_str();
         let Some(metric) = self.find_metric_for(indicator) else {
+            // The policy may name the wrong source.
             if let Some((other, _)) = self.sources_with_metric(&indicator.selector.name).next()
                 && let Some(source) = &indicator.selector.source
             {
@@ -358,6 +363,7 @@ impl Catalog {
             return MissingValueDiagnosis::Nothing;
         };
         let Some(kind) = metric.kind else {
+            // A metric has no kind until one of its points is accepted.
             let is_clock = matches!(metric.refused, Some(RefusalReason::Late | RefusalReason::Future));
             let advice = if is_clock { "; check the sender's clock" } else { "" };
             let cause = metric.refused.map_or_else(String::new, |reason| format!(" as `{reason}`{advice}"));
@@ -438,9 +444,10 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
         return None;
     }
     let key = if side == ThresholdSide::Above { "above" } else { "below" };
-    let is_decided = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
+    // From rules 3 on, a threshold that equals a bucket bound is exact. Find the first one that is not.
+    let is_on_bucket_bound = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
     let (key, threshold) =
-        [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_decided(bound))?;
+        [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_on_bucket_bound(bound))?;
     let lower = bounds.iter().rfind(|bound| **bound < threshold);
     let upper = bounds.iter().find(|bound| **bound >= threshold);
     let nearest = match (lower, upper) {
@@ -449,7 +456,7 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
         (None, Some(first)) => format!("the first bound is {first}"),
         (None, None) => return None,
     };
-    let next = if rules.quantiles_are_intervals() {
+    let advice = if rules.quantiles_are_intervals() {
         "set the threshold to a bucket bound, or add a bound in the exporter".to_owned()
     } else {
         format!(
@@ -460,7 +467,7 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
     };
     Some(format!(
         "the histogram buckets of {} are too coarse to evaluate `{key} = {threshold}`: {nearest}; \
-             {next}",
+             {advice}",
         selector.name.escape_debug()
     ))
 }

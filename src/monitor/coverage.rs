@@ -53,7 +53,7 @@ struct LossStreak {
     first: WindowIndex,
     last: WindowIndex,
     /// Whether the losses recurred after a window without any.
-    has_returned: bool,
+    has_recurred: bool,
 }
 
 /// The data losses, by source and cause, that affect the windows that are still open.
@@ -66,7 +66,7 @@ pub(crate) struct CoverageTracker {
     /// For each source whose data a relay has not confirmed as delivered, the name of that relay, if it is
     /// sending nothing. Entries are kept until the next window closes.
     relays: BTreeMap<SourceId, String>,
-    runs: BTreeMap<SourceId, LossStreak>,
+    streaks: BTreeMap<SourceId, LossStreak>,
 }
 
 impl CoverageTracker {
@@ -77,7 +77,7 @@ impl CoverageTracker {
             listening_since,
             losses: BTreeMap::new(),
             relays: BTreeMap::new(),
-            runs: BTreeMap::new(),
+            streaks: BTreeMap::new(),
         }
     }
 
@@ -142,16 +142,18 @@ impl CoverageTracker {
         has_quota: impl Fn(&SourceId) -> bool,
     ) -> UnseenSources {
         let start = window.start(self.window);
-        let close = window.end_time(self.window);
+        let window_end = window.end_time(self.window);
+        // The replica started after the window did, so it may have missed samples of any source.
         if self.listening_since > start {
             self.record(LossScope::All, LossCause::NotListening, start, start);
         }
         let mut unseen = UnseenSources::default();
         let mut causes = BTreeMap::new();
         for (scope, losses) in &self.losses {
-            for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, close)) {
+            for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, window_end)) {
                 let Some(mark) = loss.report_marker(self.rules) else { continue };
                 match (scope, mark) {
+                    // The report's body lists these series, so the source as a whole is not marked.
                     (LossScope::PartOf(_), _) => {}
                     (LossScope::All, _) => unseen.anything = true,
                     (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
@@ -163,6 +165,7 @@ impl CoverageTracker {
                     }
                     (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
                 }
+                // The status shows one cause per source: the most specific, which sorts last.
                 if let LossScope::Source(source) | LossScope::PartOf(source) = scope {
                     let cause = causes.entry(source.clone()).or_insert(*loss);
                     *cause = (*loss).max(*cause);
@@ -170,7 +173,7 @@ impl CoverageTracker {
             }
         }
         self.update_loss_streaks(window, causes);
-        self.drop_losses_before(close);
+        self.drop_losses_before(window_end);
         unseen
     }
 
@@ -184,46 +187,49 @@ impl CoverageTracker {
         });
     }
 
+    /// Starts or extends the streak of each source that lost data in `window`, and ends the other streaks.
     fn update_loss_streaks(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, LossCause>) {
         let lossy: BTreeSet<&SourceId> = causes.keys().collect();
-        self.runs.retain(|source, streak| {
+        self.streaks.retain(|source, streak| {
             let is_recent = window.index().saturating_sub(streak.last.index()) <= RECURRING_LOSS_WINDOWS;
             let cause = streak.incomplete.cause;
+            // A loss that shows only with each export skips windows, so its streak is kept for a while.
             let may_recur = cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed;
             lossy.contains(source) || (is_recent && may_recur)
         });
         let mut relays = std::mem::take(&mut self.relays);
         for (source, cause) in causes {
-            let before = self.runs.get(&source);
+            let before = self.streaks.get(&source);
             let first = before.map_or(window, |streak| streak.first);
-            let has_returned =
-                before.is_some_and(|streak| streak.has_returned || streak.last.next() < window);
+            let has_recurred =
+                before.is_some_and(|streak| streak.has_recurred || streak.last.next() < window);
             let incomplete =
                 IncompleteData { cause, since: first.start(self.window), relay: relays.remove(&source) };
-            self.runs.insert(source, LossStreak { incomplete, first, last: window, has_returned });
+            self.streaks.insert(source, LossStreak { incomplete, first, last: window, has_recurred });
         }
     }
 
     /// Returns whether one of the source's relays failed to confirm that it delivered all data for this
     /// closed window.
     pub(crate) fn lacks_relay_confirmation(&self, source: &SourceId, window: WindowIndex) -> bool {
-        self.runs.get(source).is_some_and(|streak| {
+        self.streaks.get(source).is_some_and(|streak| {
             streak.last == window && streak.incomplete.cause == LossCause::RelayUnconfirmed
         })
     }
 
     /// Returns the source's data loss, if it lost samples in this closed window or repeatedly just before it.
     pub(crate) fn recent_data_loss(&self, source: &SourceId, window: WindowIndex) -> Option<IncompleteData> {
+        // Intermittent losses stay visible between their windows.
         let is_shown = |streak: &&LossStreak| {
-            // One late export can affect two windows. A relay that is back up counts as recovered, unless it
-            // refuses every export.
+            // One late export can affect two windows, so only a longer streak counts as repeated. Other
+            // causes, such as a relay's outage, count only if they have returned after a window without loss.
             let is_repeated = if streak.incomplete.cause.recurs_with_exports() {
                 streak.last > streak.first.next()
             } else {
-                streak.has_returned
+                streak.has_recurred
             };
             streak.last == window || is_repeated
         };
-        self.runs.get(source).filter(is_shown).map(|streak| streak.incomplete.clone())
+        self.streaks.get(source).filter(is_shown).map(|streak| streak.incomplete.clone())
     }
 }

@@ -29,27 +29,31 @@ impl Crashes {
         Self { incomplete_until: BTreeMap::new(), previous_list: None }
     }
 
-    /// Adds what the `known` series of crashed senders put in doubt to a report's list.
+    /// Marks in a report's `list` the success counters of each `failing` policy that reads one of
+    /// `crashed_series`. A sender that crashed may have had a success that it never exported.
     pub(crate) fn record(
         &mut self,
         reads: &PolicyReads,
-        known: &[SeriesKey],
+        crashed_series: &[SeriesKey],
         now: UnixMillis,
         list: &mut IncompleteSeries,
     ) {
-        if known.is_empty() {
+        if crashed_series.is_empty() {
             return;
         }
-        let known = SeriesLookup::new(Rules::Four, known.iter().map(|series| (series, &series.source)));
+        let crashed =
+            SeriesLookup::new(Rules::Four, crashed_series.iter().map(|series| (series, &series.source)));
         for (failures, successes) in &reads.failure_counts {
-            // A process exports no counter of successes until its first one.
-            let mut sent = known.matching_values(successes).chain(known.matching_values(failures)).peekable();
-            if sent.peek().is_none() {
+            // Failures count too, because a process exports no counter of successes until its first success.
+            let mut affected_sources =
+                crashed.matching_values(successes).chain(crashed.matching_values(failures)).peekable();
+            if affected_sources.peek().is_none() {
                 continue;
             }
-            // The fold would take a new gap for a part of the open one, and date it too early.
+            // The previous report already has a gap in these successes. The fold would merge a new gap into
+            // it and date it too early, so mark the whole source instead.
             if self.previous_list.as_ref().is_some_and(|previous| may_cover(previous, successes)) {
-                list.cut_off.extend(sent.cloned());
+                list.cut_off.extend(affected_sources.cloned());
                 continue;
             }
             self.incomplete_until.insert(successes.clone(), now);
@@ -69,7 +73,9 @@ impl Crashes {
         list.sources.extend(unseen.sources.union(&unseen.unheard).cloned());
     }
 
-    /// Removes the totals that would suggest that no success was missed, because they are only those of other senders.
+    /// Removes the running totals from the success counters that recently lost a sender. They cover only the
+    /// surviving senders, so the fold would wrongly conclude that no success was missed. Also stores `list`
+    /// for the next window.
     pub(crate) fn hide_totals(
         &mut self,
         summaries: &mut SortedSummaries,
@@ -79,6 +85,7 @@ impl Crashes {
     ) {
         let previous = std::mem::replace(&mut self.previous_list, list.cloned());
         self.incomplete_until.retain(|selector, until| {
+            // While reports still list these successes as incomplete, the fold's gap stays open.
             if list.into_iter().chain(&previous).any(|list| may_cover(list, selector)) {
                 *until = now;
             }

@@ -49,6 +49,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
     /// Records that a source is in use. Returns `None` if a heartbeat has no capacity to list it.
     fn touch_source(&mut self, source: &str, now: UnixMillis) -> Option<&mut RelayedSourceState<S>> {
         if !self.sources.contains_key(source) && self.sources.len() < MAX_RELAYED_SOURCES {
+            // A request that was lost while the source was unlisted may have contained it.
             let new =
                 RelayedSourceState { missed_at: self.unlisted_missed_at, ..RelayedSourceState::default() };
             if let Ok(source) = SourceId::new(source) {
@@ -140,10 +141,10 @@ pub struct DeliveryTracker<S> {
     started_at: UnixMillis,
     /// The time at which the relay built its previous heartbeat for this replica. The next field,
     /// `resumed_at`, is the time at which heartbeats last resumed after a long pause.
-    beat_at: UnixMillis,
+    last_heartbeat_at: UnixMillis,
     resumed_at: UnixMillis,
     /// Past times, each with the sequence number of the newest body that was durable at that time.
-    marks: VecDeque<(UnixMillis, u64)>,
+    progress_records: VecDeque<(UnixMillis, u64)>,
     senders: BTreeMap<S, SenderPeriod>,
     read_until: Option<UnixMillis>,
 }
@@ -163,9 +164,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     pub const fn new(started_at: UnixMillis) -> Self {
         Self {
             started_at,
-            beat_at: started_at,
+            last_heartbeat_at: started_at,
             resumed_at: started_at,
-            marks: VecDeque::new(),
+            progress_records: VecDeque::new(),
             senders: BTreeMap::new(),
             read_until: None,
         }
@@ -190,13 +191,14 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     ) -> Heartbeat {
         // Exporters may have timed out while the relay was suspended. A clock that was set back must not
         // delay confirmation.
-        let was_suspended = at.since(self.beat_at) > EXPORT_TIMEOUT;
-        self.beat_at = at;
+        let was_suspended = at.since(self.last_heartbeat_at) > EXPORT_TIMEOUT;
+        self.last_heartbeat_at = at;
         self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
+        // A relay that reads a Kafka topic can confirm only what it has read.
         let queued_until = self.read_until.map_or(at, |until| until.min(at));
-        self.marks.push_back((queued_until, durable));
-        if self.marks.len() > MAX_PROGRESS_RECORDS {
-            self.marks.pop_front();
+        self.progress_records.push_back((queued_until, durable));
+        if self.progress_records.len() > MAX_PROGRESS_RECORDS {
+            self.progress_records.pop_front();
         }
         self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));
         for progress in progress {
@@ -204,10 +206,12 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         }
 
         carried.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
-        let begun = self.resumed_at.max(carried.missed_at);
-        let delivered = |begun: UnixMillis, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
+
+        // Nothing is confirmed from before a suspension, or before a loss whose sources are unknown.
+        let earliest_start = self.resumed_at.max(carried.missed_at);
+        let delivered = |earliest_start: UnixMillis, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
             // Only the intersection of the senders' periods is confirmed.
-            let mut since = begun;
+            let mut since = earliest_start;
             let mut until = queued_until;
             for period in periods {
                 since = since.max(period.since);
@@ -221,16 +225,17 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         let describe_source = |source: &RelayedSourceState<S>| CarriedSource {
             carried_ms: at.since(source.carried_at).as_millis(),
             delivered: delivered(
-                begun.max(source.missed_at),
+                earliest_start.max(source.missed_at),
                 &mut self.delivered_periods(source).into_iter(),
             ),
         };
+        // The senders of no listed source determine the period of all unlisted sources.
         let is_known = |sender| carried.sources.values().any(|source| source.senders.contains(sender));
-        let mut others =
+        let mut unlisted_periods =
             self.senders.iter().filter(|(sender, _)| !is_known(*sender)).map(|(_, period)| period);
         Heartbeat {
             relay: relay.to_owned(),
-            delivered: delivered(begun.max(carried.unlisted_missed_at), &mut others),
+            delivered: delivered(earliest_start.max(carried.unlisted_missed_at), &mut unlisted_periods),
             sources: carried
                 .sources
                 .iter()
@@ -246,15 +251,19 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();
         }
+        // A sender without its own queue uses the shared one.
         let shared = self.senders.get(&S::default());
         source.senders.iter().filter_map(|sender| self.senders.get(sender).or(shared)).collect()
     }
 
+    /// Updates the period for which all of a sender's bodies were delivered.
     fn record_sender_progress(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
         let SenderProgress { sender, next, lost } = progress;
-        let begun = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };
-        let period = self.senders.entry(sender).or_insert(begun);
-        if let Some((delivered, _)) = self.marks.iter().rev().find(|(_, durable)| *durable < next) {
+        let empty_period = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };
+        let period = self.senders.entry(sender).or_insert(empty_period);
+        // Find the newest time for which the replica has responded to every body that was then on disk.
+        if let Some((delivered, _)) = self.progress_records.iter().rev().find(|(_, durable)| *durable < next)
+        {
             period.until = period.until.max(*delivered);
         }
         if lost > period.lost {

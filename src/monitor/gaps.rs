@@ -22,6 +22,7 @@ impl Gaps {
     pub(crate) fn record(&mut self, from: UnixMillis, to: UnixMillis) {
         let full = self.0.len() >= MAX_GAPS;
         match self.0.last_mut() {
+            // Widen the last range if the new one starts inside it, or if there is no capacity for another.
             Some((start, end)) if full || (*start <= from && from <= *end) => {
                 *start = (*start).min(from);
                 *end = (*end).max(to);

@@ -82,11 +82,13 @@ struct Route {
 impl Route {
     /// Returns whether the source had moved from this route to `other` by the time `start`.
     fn is_replaced_by(&self, name: &str, other: &Self, start: UnixMillis) -> bool {
-        let is_new = self
+        // The source started on `other` at about the time that it stopped using this route.
+        let is_switchover = self
             .others
             .get(name)
             .is_some_and(|first| *first <= start && first.plus(MAX_ROUTE_OVERLAP) >= self.last);
-        is_new && other.last > self.seen.plus(IN_FLIGHT_GRACE_PERIOD)
+        // It has also used `other` since this route's last requests could have arrived.
+        is_switchover && other.last > self.seen.plus(IN_FLIGHT_GRACE_PERIOD)
     }
 }
 
@@ -158,6 +160,7 @@ impl Origins {
                 metrics.iter().map(move |(name, interval)| ((source, name), interval.as_millis()))
             })
         }
+        // Differences of up to 1/16 of an interval are jitter.
         let is_same = entries(&measured).count() == entries(&self.intervals).count()
             && entries(&measured).zip(entries(&self.intervals)).all(
                 |((metric, new_ms), (old_metric, old_ms))| {
@@ -225,10 +228,11 @@ impl Origins {
             .or_insert_with(|| ClientActivity { last: now, ..ClientActivity::default() });
         sent.sources.extend(SourceId::new(source));
         self.is_unsaved = true;
+        // Bound the memory by evicting the client that has been idle longest.
         if self.clients.values().map(|sent| sent.sources.len()).sum::<usize>() > MAX_CLIENT_SOURCES {
-            let idlest =
+            let idlest_client =
                 self.clients.iter().min_by_key(|(_, sent)| sent.last).map(|(client, _)| client.clone());
-            self.clients.retain(|client, _| Some(client) != idlest.as_ref());
+            self.clients.retain(|client, _| Some(client) != idlest_client.as_ref());
         }
     }
 
@@ -250,6 +254,8 @@ impl Origins {
         permitted.cloned().unwrap_or_else(|| self.sources_of_client(client))
     }
 
+    /// Records that a source used the route `name` at the time `used`. `is_named` is true if a policy names
+    /// the source, which exempts it from the limit on sources.
     fn record_route_use(
         &mut self,
         source: &str,
@@ -262,12 +268,17 @@ impl Origins {
             self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));
         }
         let Some(routes) = self.routes.get_mut(source) else { return };
+        // Relays beyond the limit share a placeholder, whose delivery is never confirmed.
         let has_space = routes.len() < MAX_ROUTES || name == DIRECT_ROUTE_NAME || routes.contains_key(name);
         let name = if has_space { name } else { UNKNOWN_RELAY_NAME };
+
+        // Record in each other relay's route when the source began to use this one. That shows later whether
+        // this route has replaced the relay.
         for (other_name, other) in routes.iter_mut() {
             if other_name == name || other_name == DIRECT_ROUTE_NAME {
                 continue;
             }
+            // While the source is moving to `other`, it may still use this route.
             let is_handover = used <= other.first.plus(MAX_ROUTE_OVERLAP)
                 && used <= other.seen.plus(IN_FLIGHT_GRACE_PERIOD);
             if !is_handover && !other.others.contains_key(name) && other.others.len() < MAX_ROUTES {
@@ -280,10 +291,12 @@ impl Origins {
             Some(route) => route,
             None => routes.entry(name.to_owned()).or_default(),
         };
+        // The route is new.
         if route.last == UnixMillis::ZERO {
             route.first = used;
             self.is_unsaved = true;
         }
+        // A newer timestamp alone is saved only once per `SAVE_INTERVAL_MS`.
         self.is_unsaved |= used.as_millis() / SAVE_INTERVAL_MS > route.last.as_millis() / SAVE_INTERVAL_MS;
         route.last = route.last.max(used);
         route.seen = now;
@@ -308,7 +321,8 @@ impl Origins {
                 now,
             );
         }
-        // A restarted relay no longer lists the sources that it forwarded before the restart.
+        // Update all routes through this relay, because after a restart it no longer lists earlier sources.
+        // The heartbeat's general period applies to those.
         for (source, routes) in self.routes.iter_mut().filter(|(source, _)| is_permitted(source)) {
             if let Some(route) = routes.get_mut(&heartbeat.relay) {
                 let delivered =
@@ -345,7 +359,7 @@ impl Origins {
     }
 
     /// Returns the sources whose delivery from `start` to `close` is unconfirmed, each with a relay that has
-    /// not confirmed it.
+    /// not confirmed it. Also removes the relays that a source has left, and idle sources without a relay.
     pub fn unconfirmed_sources(
         &mut self,
         start: UnixMillis,
@@ -362,6 +376,7 @@ impl Origins {
             let waiting: Vec<(String, Route)> =
                 waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
             for (name, route) in waiting {
+                // Stop waiting for a silent relay if another route has replaced it.
                 let has_moved = route.seen < start
                     && routes.iter().any(|(name, other)| route.is_replaced_by(name, other, start));
                 if has_moved {

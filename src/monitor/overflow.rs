@@ -24,8 +24,10 @@ impl Overflows {
     /// Records a point of an overflow series, and returns whether it shows a new overflow.
     pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
         let total = match (&point.sample.measure, context.role) {
+            // Of a classic histogram's parts, only the `+Inf` bucket has the total count.
             (SampleValue::Level(count), PointRole::Bucket(bound)) if bound.is_infinite() => *count,
             (SampleValue::Ended, _) | (_, PointRole::Bucket(_) | PointRole::BucketSum) => return false,
+            // A gauge's overflow series always counts, and an up-down counter's does unless it is zero.
             (SampleValue::Level(level), _) => {
                 return point.sample.kind != MetricKind::Sum || *level != Quantity::ZERO;
             }
@@ -34,13 +36,16 @@ impl Overflows {
                 amount.value
             }
         };
+        // Forgetting is safe, because an unknown total counts as a new overflow.
         if self.0.len() >= MAX_TOTALS {
             self.0.clear();
         }
-        let stream = SenderId::new(
-            (point.identity, context.sender, context.scope, point.sample.start.as_nanos()),
-            false,
-        );
+        let stream = SenderId::from_hash((
+            point.identity,
+            context.sender,
+            context.scope,
+            point.sample.start.as_nanos(),
+        ));
         let previous_total = self.0.insert(stream, total);
         previous_total != Some(total)
     }

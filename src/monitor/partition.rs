@@ -77,7 +77,8 @@ impl SourcePartition {
         }
     }
 
-    /// Adds a point to its window, or skips it if its series is not selected.
+    /// Adds a point to its window, or skips it if its series is not selected. `on_new_series` is called for a
+    /// series that is not in the index, with whether it is selected.
     pub(crate) fn add_point(
         &mut self,
         incoming: PointInContext<'_>,
@@ -93,6 +94,7 @@ impl SourcePartition {
                 self.windows.add(window, series, point, context, source, per_stream)?;
                 self.index.set_unit(series, context.unit);
             }
+            // The window now lacks this sample, so it cannot be reported under a later selection.
             None => selecting.pin_window(window),
         }
         Ok(())
@@ -121,6 +123,7 @@ impl SourcePartition {
         let key = point.series_key();
         let is_wanted = selecting.should_store(&key);
         on_new_series(&key, is_wanted);
+        // Heartbeat series are stored even if no selector reads them, but only up to a limit.
         let is_surplus_heartbeat = || {
             self.index.heartbeat_series_count(source) >= MAX_HEARTBEATS
                 && !selecting.is_read_by_selector(&key)
@@ -147,6 +150,7 @@ impl SourcePartition {
     pub(crate) fn drop_unselected_series(&mut self, selecting: &mut SelectionTracker) {
         let leftovers = self.index.ids_where(|entry| !selecting.should_store(&entry.key));
         for window in self.windows.drop_series(&leftovers) {
+            // The window has lost samples, so it cannot be reported under a later selection.
             selecting.pin_window(window);
         }
         for series in leftovers {
@@ -165,21 +169,23 @@ impl SourcePartition {
         }
     }
 
-    /// Closes a window and any earlier open windows, and appends the window's summaries to `kinds`. Returns
-    /// the number of streams per source that were evicted to stay within the quota.
+    /// Closes a window and any earlier open windows, and appends the window's summaries to `output`. Returns
+    /// the number of streams per source that were evicted to stay within the quota. Before rules 3, adds the
+    /// sources with a counter whose increase is unknown to `without_baseline`.
     pub(crate) fn close(
         &mut self,
         closing: &Closing<'_>,
-        kinds: &mut SortedSummaries,
+        output: &mut SortedSummaries,
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
+        // Earlier windows are not reported, but their samples must still advance the streams.
         while let Some(window) = self.oldest_window().filter(|oldest| *oldest < closing.window) {
             let (_, ended) = self.close_window(&Closing { window, ..*closing }, &mut BTreeSet::new());
             self.drop_ended_gauges(&ended);
         }
         let (mut summaries, ended) = self.close_window(closing, without_baseline);
-        kinds.reserve(self.index.len());
-        kinds.extend(self.index.in_key_order().filter_map(|(key, kind, id)| {
+        output.reserve(self.index.len());
+        output.extend(self.index.in_key_order().filter_map(|(key, kind, id)| {
             let summary = summaries.slot(*id).take()?;
             Some((((**key).clone(), *kind), summary))
         }));
@@ -214,7 +220,8 @@ impl SourcePartition {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }
 
-    /// Returns the summaries and the end markers of a window.
+    /// Summarizes a window's samples, and returns the summaries with the window's end markers. Rules 4 track
+    /// each sender's stream, and earlier rules do not.
     fn close_window(
         &mut self,
         closing: &Closing<'_>,
@@ -224,9 +231,9 @@ impl SourcePartition {
         if self.rules.tracks_senders() {
             return (self.senders.close(closing, &mut samples, &self.index), samples.ended);
         }
-        let PartitionSummary { mut summaries, newest, without_baseline: unknown } =
+        let PartitionSummary { mut summaries, newest: newest_sample_times, without_baseline: unknown } =
             before_rules_4::summarize(&samples, self.rules, &mut self.streams, &self.index);
-        for (series, time) in newest {
+        for (series, time) in newest_sample_times {
             if let Some(summary) = summaries.slot(series) {
                 self.index.record_export_timing(series, time.to_millis(), summary, closing.length);
             }
@@ -249,12 +256,15 @@ impl SourcePartition {
                 matches!(entry.kind, MetricKind::Gauge | MetricKind::Sum)
                     && entry.last_sample <= time.to_millis()
             };
+            // Under rules 4, a series stays while any sender still has a stream of it.
             if self.index.entry(*series).is_some_and(is_ended_gauge) && !self.senders.has_series(*series) {
                 self.index.drop_series(*series, UnixNanos::ZERO);
             }
         }
     }
 
+    /// Evicts the series and streams that have been idle since `idle_since`, and then the streams above the
+    /// quota. Returns the number of the latter per source.
     fn evict(&mut self, idle_since: UnixMillis) -> BTreeMap<SourceId, u64> {
         self.unselected.forget_idle(idle_since);
         for series in self.index.ids_where(|entry| entry.last_sample < idle_since) {

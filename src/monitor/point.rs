@@ -371,6 +371,7 @@ impl Batch {
     pub fn set_context(&mut self, context: PointContext) {
         match self.contexts.last_mut() {
             Some((_, current)) if *current == context => {}
+            // No point has used the current context yet, so replace it.
             Some((first, unused)) if *first == self.entries.len() => *unused = context,
             Some(_) | None => self.contexts.push((self.entries.len(), context)),
         }
@@ -390,7 +391,7 @@ impl Batch {
     pub fn set_scope(&mut self, name: &str, version: &str) {
         let current = self.contexts.last().map(|(_, context)| *context).unwrap_or_default();
         self.set_context(PointContext {
-            scope: crate::SenderId::new((name, version), false).shortened(),
+            scope: crate::SenderId::from_hash((name, version)).shortened(),
             ..current
         });
     }
@@ -481,12 +482,15 @@ impl Batch {
             .entry(reason)
             .or_insert_with(|| RefusalExample { source: source.cloned(), text: text() });
         let source = source.cloned();
+        // Clients can make up source names, so those beyond the limit are counted together under `None`.
         let is_counted_separately = self.refused_by_source.contains_key(&source)
             || self.refused_by_source.len() < MAX_REFUSED_SOURCES;
         let source = if is_counted_separately { source } else { None };
         *self.refused_by_source.entry(source).or_default().entry(reason).or_default() += points;
     }
 
+    /// Records that points of a metric were refused. At a limit, the loss is widened instead of dropped: to
+    /// the whole source, or to an unknown source.
     fn record_loss(&mut self, source: Option<&SourceId>, metric: &str, lost: LostMetric) {
         let has_space =
             |source: &&SourceId| self.lost.len() < MAX_REFUSED_SOURCES || self.lost.contains_key(*source);
@@ -496,6 +500,7 @@ impl Batch {
         };
         let metrics = self.lost.entry(source.clone()).or_default();
         if let Some(known) = metrics.get_mut(metric) {
+            // The metric stays listed only if the series of all its refused points are.
             known.is_listed &= lost.is_listed;
         } else if metrics.len() < MAX_LOST_METRICS {
             metrics.insert(metric.to_owned(), lost);

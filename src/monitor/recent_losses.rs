@@ -97,6 +97,7 @@ impl RecentLosses {
         part: LostPart<'_>,
         until: UnixMillis,
     ) {
+        // Too many sources are tracked, so the loss is widened to all that have no dedicated partition.
         if !has_quota && self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(source) {
             self.others = self.others.max(Some(until));
             return;
@@ -122,6 +123,7 @@ impl RecentLosses {
             {
                 losses.metrics.entry(name.to_owned()).or_insert(until)
             }
+            // If too many metrics are tracked, the loss is widened to the source.
             LostPart::Metric(_) | LostPart::Source => losses.all.get_or_insert(until),
         };
         *lost_at = until.max(*lost_at);
@@ -151,6 +153,7 @@ impl RecentLosses {
         I: Iterator<Item = (&'a SeriesKey, SenderId)>,
     {
         let Some(downtime) = &mut self.downtime else { return };
+        // The first report after the downtime has been built. Later ones lack only the awaited series.
         downtime.affects_all = false;
         for (series, sender) in senders_since(downtime.until) {
             if let Some(awaited) = downtime.awaited.get_mut(series) {
@@ -168,7 +171,8 @@ impl RecentLosses {
         }
     }
 
-    /// Records the selection of the window that starts at `start` and is being closed.
+    /// Records the selection of the window that starts at `start` and is being closed. Added selectors are
+    /// remembered, because the earlier samples of their series were not stored.
     pub(crate) fn record_selection(&mut self, selection: &Arc<SeriesSelection>, start: UnixMillis) {
         let before = self.selection.replace(Arc::clone(selection));
         if let Some(before) = before
@@ -229,6 +233,7 @@ impl RecentLosses {
 
     /// Adds the losses to a report's list, and returns it unless it is empty.
     pub(crate) fn complete_list(&self, mut list: IncompleteSeries) -> Option<IncompleteSeries> {
+        // A loss that may affect any source makes a detailed list pointless.
         let everything = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
         if self.all.is_some() || self.downtime.as_ref().is_some_and(|downtime| downtime.affects_all) {
             return Some(everything);
@@ -252,6 +257,7 @@ impl RecentLosses {
         }
         let fits =
             |list: &IncompleteSeries| borsh::object_length(list).is_ok_and(|bytes| bytes <= MAX_LIST_BYTES);
+        // Shorten a list that is too large by naming whole metrics, and failing that, everything.
         if !fits(&list) {
             let series = std::mem::take(&mut list.series).into_iter().map(|key| (key.name, Some(key.source)));
             let selectors =

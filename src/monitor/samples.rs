@@ -37,12 +37,12 @@ impl MemoryWeight for (UnixNanos, Amount) {
 /// send the newest sample first.
 #[derive(Clone, Debug)]
 pub(crate) struct SampleSet<V> {
-    newest: VecDeque<(UnixNanos, V)>,
+    retained: VecDeque<(UnixNanos, V)>,
 }
 
 impl<V> Default for SampleSet<V> {
     fn default() -> Self {
-        Self { newest: VecDeque::new() }
+        Self { retained: VecDeque::new() }
     }
 }
 
@@ -52,50 +52,52 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
     /// others.
     pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
         let sample = (time, value);
-        let index = match self.newest.back() {
-            Some(last) if *last >= sample => match self.newest.binary_search(&sample) {
+        let index = match self.retained.back() {
+            // Samples usually arrive in order, so search only if this one is not the newest.
+            Some(last) if *last >= sample => match self.retained.binary_search(&sample) {
                 Ok(_) => return 0,
                 Err(index) => index,
             },
-            Some(_) | None => self.newest.len(),
+            Some(_) | None => self.retained.len(),
         };
         let (_, value) = &sample;
         let gained = value.weight().cast_signed();
-        if self.newest.len() < limit {
-            if self.newest.is_empty() {
+        if self.retained.len() < limit {
+            if self.retained.is_empty() {
                 // Most series have one sample per window, and the default is capacity for four.
-                self.newest.reserve_exact(1);
+                self.retained.reserve_exact(1);
             }
-            self.newest.insert(index, sample);
+            self.retained.insert(index, sample);
             return gained;
         }
+        // The set is full, so the sample replaces the oldest one, unless it is older still.
         let Some(before) = index.checked_sub(1) else {
             return 0;
         };
-        let oldest = self.newest.pop_front().map_or(0, |(_, oldest)| oldest.weight().cast_signed());
-        self.newest.insert(before, sample);
+        let oldest = self.retained.pop_front().map_or(0, |(_, oldest)| oldest.weight().cast_signed());
+        self.retained.insert(before, sample);
         gained - oldest
     }
 
     pub(crate) const fn retained_samples(&self) -> &VecDeque<(UnixNanos, V)> {
-        &self.newest
+        &self.retained
     }
 
     /// Returns the times of the samples, oldest first.
     pub(crate) fn times(&self) -> impl Iterator<Item = UnixMillis> {
-        self.newest.iter().map(|(time, _)| time.to_millis())
+        self.retained.iter().map(|(time, _)| time.to_millis())
     }
 }
 
 impl SampleSet<Quantity> {
     pub(crate) fn statistics(&self) -> Option<CombinedLevel> {
-        let values = || self.newest.iter().map(|(_, value)| *value);
+        let values = || self.retained.iter().map(|(_, value)| *value);
         Some(CombinedLevel {
             last: values().next_back()?,
             min: values().min()?,
             max: values().max()?,
             sum: values().fold(Quantity::ZERO, Quantity::plus),
-            samples: self.newest.len() as u64,
+            samples: self.retained.len() as u64,
             doubt: LevelDoubt::None,
             is_partial: false,
         })
@@ -106,8 +108,8 @@ impl SampleSet<Amount> {
     /// Returns one value per timestamp, oldest first. If two samples have the same timestamp, the larger
     /// value is used.
     pub(crate) fn values_by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
-        let next = self.newest.iter().skip(1).map(|(time, _)| Some(*time)).chain([None]);
-        self.newest
+        let next = self.retained.iter().skip(1).map(|(time, _)| Some(*time)).chain([None]);
+        self.retained
             .iter()
             .zip(next)
             .filter(|((time, _), next)| Some(*time) != *next)

@@ -42,6 +42,11 @@ impl SenderId {
         Self(hasher.finish() << 1 | u64::from(is_one_process))
     }
 
+    /// Hashes a value that does not identify a single process.
+    pub(crate) fn from_hash(value: impl Hash) -> Self {
+        Self::new(value, false)
+    }
+
     /// Returns a shorter hash, which suffices to tell a few things apart.
     pub(crate) const fn shortened(self) -> u32 {
         (self.0 >> 32) as u32
@@ -174,12 +179,13 @@ impl Exports {
         let missed = (point.sample.time.to_millis(), missed, labels);
         let failures = self.open_failures.entry(window).or_default();
         if failures.len() < self.limit || failures.contains_key(&context.sender) {
-            let newest = failures.entry(context.sender).or_insert(missed);
-            *newest = missed.max(*newest);
+            let newest_in_window = failures.entry(context.sender).or_insert(missed);
+            *newest_in_window = missed.max(*newest_in_window);
         }
     }
 
-    /// Records the export that a point shows, if any.
+    /// Records that the point's sender has exported, if the point shows that. Only the newest export per
+    /// sender and window is kept.
     pub(crate) fn record(
         &mut self,
         point: &BatchPoint<'_>,
@@ -192,7 +198,8 @@ impl Exports {
             return;
         }
         let (counts_at, labels, server) = match role {
-            // An export at the very end of a window may have more points in the next one, so it counts there.
+            // The other points of the same export are skipped. An export at the very end of a window may have
+            // more points in the next one, so it counts there.
             PointRole::Exported if self.last != (sender, time) => {
                 (at.plus(export_spread(window)), SenderId::UNKNOWN, SenderId::UNKNOWN)
             }
@@ -202,14 +209,15 @@ impl Exports {
         self.last = (sender, time);
         let exports = self.open.entry(WindowIndex::from_time(counts_at, window)).or_default();
         if exports.len() < self.limit || exports.contains_key(&sender) {
-            let newest =
+            let newest_in_window =
                 exports.entry(sender).or_insert(Export { at, labels: Some(labels), server: Some(server) });
-            newest.at = newest.at.max(at);
-            if newest.labels != Some(labels) {
-                newest.labels = None;
+            newest_in_window.at = newest_in_window.at.max(at);
+            // `None` records that the window's scrapes differ in their labels, or in their server.
+            if newest_in_window.labels != Some(labels) {
+                newest_in_window.labels = None;
             }
-            if newest.server != Some(server) {
-                newest.server = None;
+            if newest_in_window.server != Some(server) {
+                newest_in_window.server = None;
             }
         }
     }
@@ -222,8 +230,8 @@ impl Exports {
         self.open.keys().next().into_iter().chain(self.open_failures.keys().next()).min().copied()
     }
 
-    /// Removes and returns the exports of a window. Pass them to [`Self::finish`] once it is closed. Failed scrapes from
-    /// before `since` are forgotten.
+    /// Removes and returns the exports of a window, and updates which senders' scrapes are failing. Failures
+    /// from before `since` are forgotten. Pass the result to [`Self::finish`] once the window is closed.
     pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
         for (sender, (at, missed, labels)) in self.open_failures.remove(&window).unwrap_or_default() {
@@ -250,7 +258,8 @@ impl Exports {
         self.failing.iter().map(|(sender, (at, _))| (*sender, *at)).chain(new)
     }
 
-    /// Finds the `failed` scrapes that wrote the end markers of senders without their own `up`. They have the same time.
+    /// Links each sender that has no `up` series of its own to the failed scrape that wrote its end markers.
+    /// The markers have the same timestamp as that scrape.
     pub(crate) fn attribute_end_markers(
         &mut self,
         markers: impl Iterator<Item = (SenderId, UnixMillis)>,
@@ -280,6 +289,7 @@ impl Exports {
             if self.closed.len() < self.limit || self.closed.contains_key(&sender) {
                 let first = EarlierExport { export, has_evicted_counter: false, paired_at: UnixMillis::ZERO };
                 let earlier = self.closed.entry(sender).or_insert(first);
+                // A change of server shows that a high-availability pair scrapes the sender.
                 if export.server.is_none() || export.server != earlier.export.server {
                     earlier.paired_at = export.at;
                 }

@@ -200,6 +200,7 @@ impl SeriesIndex {
                     && entry.kind == point.sample.kind
             })
         };
+        // Senders mostly repeat their order, so try the successor of the previous series before searching.
         let id = if is_match(&self.expected) {
             self.expected
         } else {
@@ -215,7 +216,9 @@ impl SeriesIndex {
         Some(id)
     }
 
+    /// Adds the point's series to the index, unless that exceeds a limit on series, sources or memory.
     pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {
+        // Only several sources together can reach this limit.
         if self.identities + point.identity.len() > MAX_TOTAL_IDENTITY_BYTES {
             return Err(RefusalReason::TooManySources);
         }
@@ -229,6 +232,8 @@ impl SeriesIndex {
             }
             None if sources >= MAX_SOURCES => return Err(RefusalReason::TooManySources),
             None => {
+                // The source may have been evicted before, so it inherits the eviction time of all removed
+                // sources.
                 let source = IndexedSource { series: 1, heartbeats, forgotten: self.forgotten };
                 self.sources.insert(key.source.clone(), source);
             }
@@ -278,11 +283,12 @@ impl SeriesIndex {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
     }
 
+    /// Records the time unit of a series' newest point, and when the unit last changed.
     pub(crate) fn set_unit(&mut self, id: SeriesId, unit: Option<TimeUnit>) {
         if let Some(Some(entry)) = self.entries.get_mut(id.0 as usize) {
-            let stated =
+            let effective_unit =
                 |unit: Option<TimeUnit>| unit.unwrap_or_else(|| TimeUnit::default_for(&entry.key.name));
-            let is_same = entry.unit == unit || stated(entry.unit) == stated(unit);
+            let is_same = entry.unit == unit || effective_unit(entry.unit) == effective_unit(unit);
             entry.unit_changed_at = match entry.unit_changed_at {
                 None => Some(UnixMillis::ZERO), // The first point is no change.
                 Some(at) if is_same => Some(at),
@@ -366,6 +372,8 @@ impl SeriesIndex {
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
             source.series -= 1;
             source.heartbeats -= usize::from(is_heartbeat(&entry.key));
+            // Pass the eviction time on to the source, and then to the index, so that a stream that returns
+            // is not counted from zero.
             source.forgotten = source.forgotten.max(entry.forgotten).max(newest_start);
             if source.series == 0 {
                 self.forgotten = self.forgotten.max(source.forgotten);

@@ -65,6 +65,8 @@ impl UnselectedSeries {
         *self.identity == *identity && self.kind == kind
     }
 
+    /// Records a sample of the series. Its interval is measured on one sender, because several senders fill
+    /// each other's gaps.
     fn record_sample(&mut self, sender: SenderId, time: UnixMillis) {
         self.is_checked = true;
         self.last = self.last.max(time);
@@ -73,6 +75,7 @@ impl UnselectedSeries {
             self.apart = time.since(previous);
             self.followed = (sender, time);
         } else if time.since(previous) > SENDER_TIMEOUT {
+            // The followed sender has gone silent, so follow this one instead.
             self.followed = (sender, time);
         }
     }
@@ -143,6 +146,7 @@ impl UnselectedList {
                 self.bytes += series.memory_bytes();
                 self.listed.entry(source).or_default().insert(fingerprint, series);
             }
+            // The list is full, or fingerprints collide. Remember only that samples were skipped until now.
             Some(_) | None => self.unlisted = self.unlisted.max(Some(series.last)),
         }
     }
@@ -158,6 +162,7 @@ impl UnselectedList {
             .get_mut(source)
             .and_then(|listed| listed.extract_if(only_this_fingerprint, is_match).next())
         else {
+            // The series may have been skipped without being listed.
             return self.unlisted_before;
         };
         self.bytes -= series.memory_bytes();
@@ -170,7 +175,9 @@ impl UnselectedList {
             self.listed.values_mut().flat_map(|listed| listed.extract_if(.., |_, series| series.last < since))
         {
             self.bytes -= idle.memory_bytes();
+            // Remember that samples were skipped, so that a returning stream is not counted from zero.
             self.unlisted = self.unlisted.max(Some(idle.last));
+            // The selection has changed since its last sample, so the series may already be selected.
             if !idle.is_checked {
                 self.unlisted_before = self.unlisted_before.max(Some(idle.last));
             }

@@ -203,6 +203,8 @@ impl PartitionWindows {
         source: &str,
         per_stream: usize,
     ) -> Result<(), RefusalReason> {
+        // In the shared partition, a source's own usage counts twice, so it can grow only while it uses less
+        // than is free. In a dedicated partition, `usage` is zero.
         let usage = self.usage_of(source, window);
         if self.held + usage.samples >= self.limits.samples {
             return Err(RefusalReason::TooManySamples);
@@ -221,6 +223,7 @@ impl PartitionWindows {
         self.held = self.held.saturating_add_signed(gained);
         if self.is_shared {
             let added = window.stream_count(rules) - streams;
+            // Look it up first, so that a known source costs no allocation.
             let usage = match window.by_source.get_mut(source) {
                 Some(usage) => usage,
                 None => window.by_source.entry(point.series_key().source).or_default(),
@@ -305,6 +308,7 @@ impl WindowSamples {
                 first_sample_overhead(deltas) + deltas.add(time, delta, MAX_DELTAS_PER_SERIES)
             }
             (SampleValue::Ended, _) => {
+                // Keep the latest end marker. Only the first one uses memory.
                 let before = self.ended.insert(key, time);
                 self.ended.insert(key, before.map_or(time, |before| before.max(time)));
                 isize::from(before.is_none())
@@ -312,6 +316,7 @@ impl WindowSamples {
         })
     }
 
+    /// Adds a classic histogram's bucket, or its sum if `bound` is `None`. Returns the change in memory use.
     fn add_to_scrape(
         &mut self,
         key: StreamKey,
@@ -343,6 +348,8 @@ impl WindowSamples {
         self.cumulative.len() + if rules.tracks_senders() { self.levels.len() + self.deltas.len() } else { 0 }
     }
 
+    /// Returns whether the sample would add a stream that counts towards the quota. Before rules 4, only
+    /// cumulative streams count.
     fn needs_new_stream(&self, rules: Rules, key: StreamKey, sample: &MetricSample) -> bool {
         match sample.measure {
             SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, _) => {
@@ -356,6 +363,7 @@ impl WindowSamples {
         }
     }
 
+    /// Moves the samples of the series in `moved` into a new window, under their new IDs.
     fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let rekey = |key: &StreamKey| Some(StreamKey { series: *moved.get(&key.series)?, ..*key });
         let mut own = Self {

@@ -65,6 +65,7 @@ impl SeriesExportState {
                 (Quantity::ZERO, 0)
             }
         };
+        // A gap above the longest tracked interval is a pause, not an export interval.
         let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
         // Several samples in one window show that the interval is at most one window.
         let gap = gap.or((samples > 1).then_some(window));
@@ -88,7 +89,7 @@ impl SeriesExportState {
     fn pending_series_at(
         &self,
         kind: MetricKind,
-        of_metric: Option<Millis>,
+        metric_interval: Option<Millis>,
         limit: Millis,
         end: UnixMillis,
     ) -> Option<PendingSeries> {
@@ -100,11 +101,15 @@ impl SeriesExportState {
         if has_stopped {
             return None;
         }
+        // Only a counter's baseline has arrived, so there is no increase to carry forward.
         if self.is_partial {
             return Some(PendingSeries::Unseen);
         }
         Some(match kind {
-            MetricKind::Gauge | MetricKind::Sum if self.shortest_interval().or(of_metric) >= Some(age) => {
+            // The next sample is not due yet. The metric's interval applies if the series has none.
+            MetricKind::Gauge | MetricKind::Sum
+                if self.shortest_interval().or(metric_interval) >= Some(age) =>
+            {
                 PendingSeries::Level(self.value)
             }
             MetricKind::Gauge | MetricKind::Sum => PendingSeries::OverdueLevel(self.value),
@@ -147,12 +152,12 @@ struct MetricSeries<'a> {
     /// The longest export interval among the series with a sample.
     interval: Option<Millis>,
     sampled: Vec<&'a SeriesKey>,
-    others: Vec<(&'a SeriesEntry, &'a SeriesExportState)>,
+    unsampled: Vec<(&'a SeriesEntry, &'a SeriesExportState)>,
 }
 
 impl<'a> MetricSeries<'a> {
     fn keys(&self) -> impl Iterator<Item = &'a SeriesKey> {
-        self.sampled.iter().copied().chain(self.others.iter().map(|(entry, _)| &*entry.key))
+        self.sampled.iter().copied().chain(self.unsampled.iter().map(|(entry, _)| &*entry.key))
     }
 }
 
@@ -177,16 +182,19 @@ impl ExportTracker {
             origins.record_intervals(measured);
         }
         let Some(selection) = &self.selection else {
+            // No window has closed since the restart, so the first one is compared with the saved selectors.
             self.selection = origins.warmed_up_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
             return;
         };
-        let is_settled = |selector: &&Selector| {
+        // A selector is warmed up once it is no longer among the recently added ones.
+        let is_warmed_up = |selector: &&Selector| {
             self.added.iter().all(|(_, added, _)| added.selectors().binary_search(selector).is_err())
         };
-        origins.record_warmed_up_selectors(selection.selectors().iter().filter(is_settled));
+        origins.record_warmed_up_selectors(selection.selectors().iter().filter(is_warmed_up));
     }
 
-    /// Records which series are selected for the report of the window being closed.
+    /// Records the selection of the window being closed. Newly added selectors are remembered until even the
+    /// slowest series that they match has had time to export.
     pub(crate) fn record_series_selection(
         &mut self,
         selection: &Arc<SeriesSelection>,
@@ -216,6 +224,7 @@ impl ExportTracker {
         if unseen.others || unseen.unheard_others {
             self.others = end;
         }
+        // After two export intervals, the source's series and their intervals have been measured again.
         self.sources.retain(|_, lost| end.since(*lost) < longest_interval(length).times(2));
         self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
     }
@@ -225,6 +234,7 @@ impl ExportTracker {
         if let Some(own) = self.sources.get(source) {
             newest = newest.max(*own);
         }
+        // Sources without a dedicated quota also share the losses that name no source.
         if !has_quota {
             newest = newest.max(self.others);
         }
@@ -245,7 +255,8 @@ impl ExportTracker {
         let metrics = group_by_metric(entries, window.start(length));
         let mut awaited = SummariesByKind::new();
         if let Some(mut inherited) = self.inherited.take() {
-            // A series needs two exports to show its interval.
+            // Keep the intervals from before the restart until the source has had time for two exports, which
+            // a series needs to show its interval.
             let needed = longest_interval(length).times(2);
             inherited
                 .retain(|source, _| end.since(self.last_data_loss_time(source, has_quota(source))) < needed);
@@ -253,28 +264,29 @@ impl ExportTracker {
             self.inherited = Some(inherited);
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
-        let pooled: BTreeSet<&str> =
+        let sampled_pooled_metrics: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
         // A series that was already selected does not reveal the export interval of newly selected ones, in
         // any source.
-        let widened: Vec<BTreeSet<&str>> = self
+        let widened_by_change: Vec<BTreeSet<&str>> = self
             .added
             .iter()
             .map(|(_, added, before)| metrics_read_by_both(&metrics, added, before))
             .collect();
         for ((source, name), metric) in metrics {
-            if metric.sampled.is_empty() && !pooled.contains(name) {
+            // Missing series matter only if the window has other samples that would be summed without them.
+            if metric.sampled.is_empty() && !sampled_pooled_metrics.contains(name) {
                 continue;
             }
             let mut interval = metric.interval;
-            let lost = self.last_data_loss_time(source, has_quota(source));
-            for (entry, cadence) in &metric.others {
+            let lost_at = self.last_data_loss_time(source, has_quota(source));
+            for (entry, timing) in &metric.unsampled {
                 // Overdue series count here too, because the lost data may have been their export.
-                let may_be_slow = cadence.time < lost;
+                let may_be_slow = timing.time < lost_at;
                 let assumed = may_be_slow.then(|| longest_interval(length));
-                interval = interval.max(cadence.shortest_interval().or(assumed));
+                interval = interval.max(timing.shortest_interval().or(assumed));
                 if let Some(state) =
-                    cadence.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
+                    timing.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
                 {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }
@@ -284,20 +296,22 @@ impl ExportTracker {
                 |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
             let interval = interval.unwrap_or(longest_interval(length));
             let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
-            if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
+            // Less than one interval after a loss or a start, the metric may have series that are still
+            // unknown.
+            if is_within(lost_at, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
                 awaited.extend([unseen_metric_entry(source, name)]);
             }
             // A new selector may match series that have not exported since it was added and that are slower
             // than any known series. Only the values that it matches become lower bounds.
-            for ((since, added, _), widened) in self.added.iter().zip(&widened) {
+            for ((since, added, _), widened) in self.added.iter().zip(&widened_by_change) {
                 let is_wider = widened.contains(name);
                 let wait =
                     if is_wider { longest_interval(length) } else { length.times(LONGEST_INTERVAL_WINDOWS) };
-                let named = metric
+                let newly_selected = metric
                     .sampled
                     .iter()
                     .filter(|key| is_within(*since, interval.max(wait)) && added.is_read_by_selector(key));
-                awaited.extend(named.map(|key| lower_bound_entry((*key).clone())));
+                awaited.extend(newly_selected.map(|key| lower_bound_entry((*key).clone())));
             }
         }
         awaited
@@ -311,13 +325,13 @@ fn group_by_metric<'a>(
 ) -> BTreeMap<(&'a SourceId, &'a str), MetricSeries<'a>> {
     let mut metrics = BTreeMap::<(&SourceId, &str), MetricSeries<'_>>::new();
     for entry in entries {
-        let Some(cadence) = entry.cadence.as_deref() else { continue };
+        let Some(timing) = entry.cadence.as_deref() else { continue };
         let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
-        if cadence.time >= start {
-            metric.interval = metric.interval.max(cadence.shortest_interval());
+        if timing.time >= start {
+            metric.interval = metric.interval.max(timing.shortest_interval());
             metric.sampled.push(&entry.key);
         } else {
-            metric.others.push((entry, cadence));
+            metric.unsampled.push((entry, timing));
         }
     }
     metrics
@@ -337,14 +351,15 @@ fn metrics_read_by_both<'a>(
         .collect()
 }
 
-/// Returns the saved export intervals, each raised to the measured interval if that is longer.
+/// Returns the saved export intervals, each raised to the measured interval if that is longer. Metrics that
+/// export in every window need no entry.
 fn merge_export_intervals(
     mut intervals: ExportIntervals,
     metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
     window: Millis,
 ) -> ExportIntervals {
     let slow = metrics.iter().filter_map(|(key, metric)| {
-        let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest_interval());
+        let others = metric.unsampled.iter().filter_map(|(_, timing)| timing.shortest_interval());
         let longest = others.chain(metric.interval).max()?;
         // Allow 1/16 of the interval for jitter in the exporter's timer.
         let exceeds_window = longest.times(15) > window.times(16);

@@ -50,32 +50,35 @@ pub(crate) fn summarize(
             *summaries.slot(key.series) = samples.statistics().map(summarize_gauge);
         }
     }
-    let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
-    let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
-        let (total, count) = growth.entry(series).or_default();
+    let mut increases: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
+    let mut add_increase = |series: SeriesId, amount: Amount, samples: usize| {
+        let (total, count) = increases.entry(series).or_default();
         *total = total.plus(&amount);
         *count += samples as u64;
     };
     let mut partial = BTreeSet::new();
     let mut without_baseline = Vec::new();
     for (stream, reported) in &window.cumulative {
-        let (risen, is_whole) = streams.advance(*stream, reported, index);
-        if !is_whole && rules.partial_values_are_bounds() {
+        let (increase, is_complete) = streams.advance(*stream, reported, index);
+        // From rules 3 on, an incomplete increase is reported as a lower bound, which a sample count of zero
+        // marks. Earlier rules report the known part, or else list the series as lacking a baseline.
+        if !is_complete && rules.partial_values_are_bounds() {
             partial.insert(stream.series);
-            grow(stream.series, risen.unwrap_or_default(), 0);
-        } else if let Some(risen) = risen {
-            grow(stream.series, risen, reported.samples.values_by_time().count());
+            add_increase(stream.series, increase.unwrap_or_default(), 0);
+        } else if let Some(increase) = increase {
+            add_increase(stream.series, increase, reported.samples.values_by_time().count());
         } else {
             without_baseline.push(stream.series);
         }
     }
     for (key, samples) in &window.deltas {
         for (_, (_, amount)) in samples.retained_samples() {
-            grow(key.series, amount.clone(), 1);
+            add_increase(key.series, amount.clone(), 1);
         }
     }
-    without_baseline.retain(|series| !growth.contains_key(series));
-    for (series, (amount, samples)) in growth {
+    // A series still gets a summary if another of its streams has a known increase.
+    without_baseline.retain(|series| !increases.contains_key(series));
+    for (series, (amount, samples)) in increases {
         if let Some(entry) = index.entry(series) {
             let samples = if partial.contains(&series) { 0 } else { samples };
             *summaries.slot(series) = Some(summarize_increase(entry.kind, amount, samples));

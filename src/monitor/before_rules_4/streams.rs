@@ -85,12 +85,14 @@ impl Streams {
                 StreamPosition { last: Amount::default(), time: start }
             }
             None => {
+                // The stream may be old, so its first sample only sets the baseline.
                 let Some((time, last)) = samples.next() else { return (None, true) };
                 had_baseline = false;
                 StreamPosition { last: last.clone(), time }
             }
         };
-        let mut risen = samples.peek().map(|_| Amount::default());
+        // The increase stays unknown if no sample follows the baseline, or if any step is unclear.
+        let mut increase = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
             let falls = reported.restarts && amount.value < position.last.value;
             let fall = if !falls {
@@ -99,6 +101,7 @@ impl Streams {
                 let comes_back = || samples.clone().any(|(_, later)| later.value >= position.last.value);
                 Some(CounterDrop::classify(position.last.value, amount.value, comes_back))
             } else {
+                // Rules 1 treat every decrease as a reset.
                 Some(CounterDrop::Reset)
             };
             let rise = match fall {
@@ -107,15 +110,15 @@ impl Streams {
                 Some(CounterDrop::OutOfOrder) => continue,
                 Some(CounterDrop::Unclear) => None,
             };
-            risen = risen.zip(rise).map(|(risen, rise)| risen.plus(&rise));
+            increase = increase.zip(rise).map(|(increase, rise)| increase.plus(&rise));
             position = StreamPosition { last: amount.clone(), time };
         }
         self.buckets += position.last.bucket_count();
         if let Some(before) = self.positions.insert(key, position) {
             self.buckets -= before.last.bucket_count();
         }
-        let is_whole = had_baseline && risen.is_some();
-        (risen, is_whole)
+        let is_complete = had_baseline && increase.is_some();
+        (increase, is_complete)
     }
 
     /// Evicts the streams without samples since `since`. Streams of short-lived tasks must expire even while
@@ -135,20 +138,20 @@ impl Streams {
     /// Evicts streams until the limits are met, starting with the longest-idle streams of the source that has
     /// the most. Returns the number of evicted streams per source.
     pub(crate) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
-        let mut forgotten = BTreeMap::new();
+        let mut evicted = BTreeMap::new();
         if quota::fits(self.positions.len(), self.buckets, self.max_streams) {
-            return forgotten;
+            return evicted;
         }
         let usage =
             self.positions.iter().map(|(key, position)| (*key, position.time, position.last.bucket_count()));
         for key in quota::surplus(usage.collect(), index, self.max_streams) {
             self.remove(&key);
             if let Some(entry) = index.entry(key.series) {
-                *forgotten.entry(entry.key.source.clone()).or_default() += 1;
+                *evicted.entry(entry.key.source.clone()).or_default() += 1;
             }
             index.forget_stream(key.series, key.start);
         }
-        forgotten
+        evicted
     }
 
     fn remove(&mut self, key: &StreamKey) -> Option<StreamPosition> {

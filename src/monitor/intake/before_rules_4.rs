@@ -14,16 +14,17 @@ use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{SourceId, UnixMillis, WindowIndex};
 
 impl Monitor {
-    /// Returns the series that are active but did not export in this window, under rules 3.
+    /// Returns the series that are active but did not export in this window, under rules 3. Also returns a
+    /// marker for each series in `lower_bounds`, whose value may be too low.
     pub(super) fn awaited_series(
         &mut self,
         window: WindowIndex,
         selection: &Arc<SeriesSelection>,
         lower_bounds: Vec<SeriesKey>,
     ) -> SummariesByKind {
-        self.rounds.record_series_selection(selection, window, self.parameters.window);
+        self.export_tracker.record_series_selection(selection, window, self.parameters.window);
         let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
-        let mut awaited = self.rounds.awaited_series(
+        let mut awaited = self.export_tracker.awaited_series(
             entries,
             |source| self.dedicated.contains_key(source),
             |name| selection.selects_metric_from_any_source(name),
@@ -31,8 +32,9 @@ impl Monitor {
             self.parameters.window,
         );
         awaited.retain(|(key, _), summary| {
-            let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
-            if is_metric {
+            // An `Unseen` entry can stand for any series of its metric, so its attributes need not match.
+            let is_placeholder = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
+            if is_placeholder {
                 selection.selects_metric(&key.source, &key.name)
             } else {
                 selection.is_read_by_selector(key)
@@ -44,27 +46,31 @@ impl Monitor {
         awaited
     }
 
-    /// Adds the series that have samples to a report. If one source has more series than fit, it cannot use
-    /// the capacity that other sources need to list their active series that did not export in this window.
+    /// Fits the `sampled` series into a report, and returns it with the number of omitted series per source.
+    /// A source with too many series cannot take the capacity that other sources need for their `awaited`
+    /// series.
     pub(super) fn fill_report(
         &self,
-        named: SortedSummaries,
+        sampled: SortedSummaries,
         awaited: &SummariesByKind,
         capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
         let allocate = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
-        let copy = (!awaited.is_empty()).then(|| named.clone());
-        let (summary, left_out) = allocate(named);
-        let Some(copy) = copy else { return (summary, left_out) };
+        let retry_copy = (!awaited.is_empty()).then(|| sampled.clone());
+        let (summary, left_out) = allocate(sampled);
+        let Some(retry_copy) = retry_copy else { return (summary, left_out) };
         if left_out.is_empty() {
             return (summary, left_out);
         }
-        let mut all = SummariesByKind::from_iter(copy);
+
+        // The report is full. Allocate again, with the awaited series of the sources that fitted.
+        let mut all = SummariesByKind::from_iter(retry_copy);
         let fitting = awaited
             .iter()
             .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
         all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
         let (with_awaited, left_out_with_awaited) = allocate(all.into_iter().collect());
+        // Use the second result only if it omits series of the same sources as the first.
         let cuts_same_sources = left_out_with_awaited.keys().eq(left_out.keys());
         if cuts_same_sources { (with_awaited, left_out_with_awaited) } else { (summary, left_out) }
     }

@@ -21,30 +21,34 @@ impl Monitor {
     /// # Errors
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
+        // The first report after a restart also carries the increases of the windows that were never
+        // reported.
         let unreported = if window < self.oldest_open { None } else { self.finish_unreported(window) };
-        let mut kinds = self.close_partitions(window)?;
+        let mut summaries = self.close_partitions(window)?;
         if let Some(unreported) = unreported {
-            unreported.add_to(&mut kinds, window, self.parameters.window);
+            unreported.add_to(&mut summaries, window, self.parameters.window);
         }
         let selection = self.selecting.close(window);
         let mut heartbeats = SortedSummaries::new();
         let mut awaited = SummariesByKind::new();
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
-            // A series that only another window selects has incomplete samples here, and they differ between
-            // replicas.
+            // Drop the series that only another window selects. Their samples are incomplete here, and differ
+            // between replicas.
             if self.selecting.has_leftovers() {
-                kinds.retain(|((key, _), _)| selection.includes_series(key));
+                summaries.retain(|((key, _), _)| selection.includes_series(key));
             }
+            // Set aside the heartbeats that no policy reads, which have the lowest priority.
             let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
-            let unread = kinds.extract_if(.., |((key, _), _)| is_unread(key));
+            let unread = summaries.extract_if(.., |((key, _), _)| is_unread(key));
             heartbeats.extend(unread.filter(|(_, summary)| !summary.is_awaiting_sample()));
         }
+        // Rules 4 list what may be incomplete. Earlier rules list the series that await an export instead.
         let mut incomplete = None;
         if self.parameters.rules.tracks_senders() {
-            drop_replaced_series(&mut kinds);
-            self.update_catalog(window, &kinds);
-            incomplete = self.list_incomplete_series(window, &mut kinds, lower_bounds);
+            drop_replaced_series(&mut summaries);
+            self.update_catalog(window, &summaries);
+            incomplete = self.list_incomplete_series(window, &mut summaries, lower_bounds);
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);
         }
@@ -53,18 +57,18 @@ impl Monitor {
                 partition.drop_unselected_series(&mut self.selecting);
             }
         }
-        let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats, incomplete);
+        let (summary, left_out) = self.summarize(window, summaries, awaited, heartbeats, incomplete);
         let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
-        self.rounds.record_data_losses(&unseen, window, self.parameters.window);
+        self.export_tracker.record_data_losses(&unseen, window, self.parameters.window);
         self.crashes.record_unseen(&unseen);
         self.update_source_statistics(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
-    fn update_catalog(&mut self, window: WindowIndex, kinds: &SortedSummaries) {
+    fn update_catalog(&mut self, window: WindowIndex, summaries: &SortedSummaries) {
         let end = window.end_time(self.parameters.window);
-        self.catalog.record_export_intervals(kinds, self.parameters.window, end);
+        self.catalog.record_export_intervals(summaries, self.parameters.window, end);
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
         self.catalog
             .record_large_first_values(partitions.flat_map(SourcePartition::take_large_first_values), end);
@@ -73,11 +77,12 @@ impl Monitor {
         self.catalog.record_ended_series(ended, end, self.lookback.times(2));
     }
 
-    /// Returns a report's list of what may be incomplete.
+    /// Returns a report's list of the series that may be incomplete, if there are any. Also removes
+    /// misleading totals from `summaries`, and records which senders are back after a downtime.
     fn list_incomplete_series(
         &mut self,
         window: WindowIndex,
-        kinds: &mut SortedSummaries,
+        summaries: &mut SortedSummaries,
         lower_bounds: Vec<SeriesKey>,
     ) -> Option<IncompleteSeries> {
         let end = window.end_time(self.parameters.window);
@@ -86,11 +91,12 @@ impl Monitor {
         let mut list =
             IncompleteSeries { series: lower_bounds.into_iter().collect(), ..IncompleteSeries::default() };
         match &self.policy_reads {
-            Some(counts) => self.crashes.record(counts, &cut_off, end, &mut list),
+            Some(reads) => self.crashes.record(reads, &cut_off, end, &mut list),
+            // Without the policies, a crashed sender must affect its whole source.
             None => list.cut_off = cut_off.into_iter().map(|series| series.source).collect(),
         }
         let list = self.recent_losses.complete_list(list);
-        self.crashes.hide_totals(kinds, list.as_ref(), end, self.lookback);
+        self.crashes.hide_totals(summaries, list.as_ref(), end, self.lookback);
         let partitions = self.dedicated.values().chain([&self.others]);
         self.recent_losses
             .record_exports(|since| partitions.flat_map(move |partition| partition.senders_since(since)));
@@ -101,25 +107,26 @@ impl Monitor {
     fn summarize(
         &mut self,
         window: WindowIndex,
-        named: SortedSummaries,
+        sampled: SortedSummaries,
         awaited: SummariesByKind,
         heartbeats: SortedSummaries,
         incomplete: Option<IncompleteSeries>,
     ) -> (WindowSummary, usize) {
         let rules = self.parameters.rules;
         let start = window.start(self.parameters.window);
-        let second_kinds = count_kind_conflicts(&named);
+        let kind_conflicts = count_kind_conflicts(&sampled);
         let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
         let list =
             incomplete.map(|list| (IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list))));
         let mut reserved = WindowSummary { series: list.into_iter().collect() };
-        // The list counts only towards the bytes, so that a start does not displace a series.
+        // The list of incomplete series counts only towards the byte limit. Every replica has one after it
+        // starts, and it must not displace a series.
         let for_series = if reserved.series.is_empty() {
             capacity
         } else {
             ReportCapacity { series: capacity.series, ..capacity.remaining_after(&reserved) }
         };
-        let (mut summary, left_out) = self.fill_report(named, &awaited, for_series);
+        let (mut summary, left_out) = self.fill_report(sampled, &awaited, for_series);
         summary.series.extend(reserved.series.pop_first());
         if !awaited.is_empty() {
             self.add_series_awaiting_export(&mut summary, awaited, capacity, start);
@@ -130,10 +137,11 @@ impl Monitor {
                 capacity.remaining_after(&summary).allocate(heartbeats, &self.priority_sources, rules);
             summary.series.append(&mut heartbeats.series);
         }
-        self.alive.close(window, &mut summary, capacity);
+        self.active_sources.close(window, &mut summary, capacity);
         self.tally.record_omitted(&left_out);
         for (source, series) in &left_out {
-            let without_space = series - second_kinds.get(source).unwrap_or(&0);
+            // A series is omitted either for lack of capacity, or because its key has a second metric kind.
+            let without_space = series - kind_conflicts.get(source).unwrap_or(&0);
             self.quotas.losses_mut(source).left_out = without_space as u64;
             let loss = if without_space > 0 { LossCause::ReportFull } else { LossCause::TwoTypes };
             self.record_loss(source, loss, start, start);
@@ -141,18 +149,20 @@ impl Monitor {
         (summary, left_out.values().sum())
     }
 
+    /// Updates each source's quota and loss statistics for the status, after `window` has closed.
     fn update_source_statistics(&mut self, window: WindowIndex, unseen: &UnseenSources) {
         self.quotas.close(window.end_time(self.parameters.window));
+        // A source that policies may read gets counters even without series, so the status shows its loss.
         let is_read =
             |source: &&SourceId| self.dedicated.contains_key(*source) || self.selecting.reads_any_source();
         for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
             self.tally.track_source(source);
         }
-        let reached = self.quotas.sources_over_quota();
+        let over_quota = self.quotas.sources_over_quota();
         for (source, counts) in &mut self.tally.by_source {
             let partition = self.dedicated.get(source).unwrap_or(&self.others);
             counts.unselected = partition.unselected.source_series_count(source.as_str());
-            counts.over_quota = reached.get(source).copied();
+            counts.over_quota = over_quota.get(source).copied();
             counts.incomplete = self.coverage.recent_data_loss(source, window);
             counts.unheard = self.coverage.lacks_relay_confirmation(source, window);
         }
@@ -163,18 +173,20 @@ impl Monitor {
     /// # Errors
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
-        let kinds = self.close_partitions(window)?;
+        let summaries = self.close_partitions(window)?;
         self.coverage.drop_losses_before(window.end_time(self.parameters.window));
-        Ok(kinds.into_iter().collect())
+        Ok(summaries.into_iter().collect())
     }
 
+    /// Closes a window in every partition, records the losses that this reveals, and returns the summaries in
+    /// key order.
     pub(super) fn close_partitions(&mut self, window: WindowIndex) -> Result<SortedSummaries, AlreadyClosed> {
         if window < self.oldest_open {
             return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
         }
         let length = self.parameters.window;
-        let mut kinds = Vec::new();
-        let mut forgotten = BTreeMap::new();
+        let mut summaries = Vec::new();
+        let mut evicted = BTreeMap::new();
         let mut without_baseline = BTreeSet::new();
         self.update_recent_losses(window);
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
@@ -191,10 +203,12 @@ impl Monitor {
                 sums: self.policy_reads.as_ref().map(|reads| &reads.sums),
                 has_quota,
             };
-            forgotten.extend(partition.close(&closing, &mut kinds, &mut without_baseline));
+            evicted.extend(partition.close(&closing, &mut summaries, &mut without_baseline));
         }
         if self.parameters.rules.tracks_senders() {
-            for source in forgotten.keys() {
+            // An evicted stream's value is missing from its series, and which series that was is not
+            // recorded.
+            for source in evicted.keys() {
                 let has_quota = self.dedicated.contains_key(source);
                 self.recent_losses.record(source, has_quota, LostPart::Source, window.end_time(length));
             }
@@ -202,23 +216,24 @@ impl Monitor {
         for source in &without_baseline {
             self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
         }
-        self.tally.record_evicted(&forgotten);
-        for (source, streams) in &forgotten {
+        self.tally.record_evicted(&evicted);
+        for (source, streams) in &evicted {
             self.quotas.losses_mut(source).forgotten = *streams;
         }
         self.oldest_open = window.next();
-        let own = &self.dedicated;
+        let dedicated_partitions = &self.dedicated;
         let others = &self.others;
         self.tally.update_series_counts(
-            |source| own.get(source).unwrap_or(others).source_series_count(source.as_str()),
-            |source| own.contains_key(source),
+            |source| dedicated_partitions.get(source).unwrap_or(others).source_series_count(source.as_str()),
+            |source| dedicated_partitions.contains_key(source),
         );
         // Each source is in one partition, which has sorted its series.
-        kinds.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
-        Ok(kinds)
+        summaries.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
+        Ok(summaries)
     }
 
-    /// Brings the losses of the last lookback up to the end of the window that is being closed.
+    /// Records the losses and the selection of the window being closed, and forgets those that are older than
+    /// the lookback. Only rules 4 record any.
     fn update_recent_losses(&mut self, window: WindowIndex) {
         let end = window.end_time(self.parameters.window);
         if self.parameters.rules.tracks_senders() {
@@ -235,10 +250,10 @@ impl Monitor {
 
 /// Drops the carried values that must not be reported: those of a series that now arrives with another kind, and those
 /// of lineage, which is derived again in every window.
-fn drop_replaced_series(kinds: &mut SortedSummaries) {
-    kinds
+fn drop_replaced_series(summaries: &mut SortedSummaries) {
+    summaries
         .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
-    kinds.dedup_by(|next, kept| {
+    summaries.dedup_by(|next, kept| {
         let ((next_key, next_kind), _) = &*next;
         let ((kept_key, kept_kind), kept_summary) = &*kept;
         let is_second_kind = next_kind != kept_kind && next_key == kept_key;
@@ -256,9 +271,9 @@ fn drop_replaced_series(kinds: &mut SortedSummaries) {
 
 /// Counts, per source, the series that a report omits because the same identity also has another metric kind.
 /// These are not omitted for lack of capacity.
-fn count_kind_conflicts(kinds: &SortedSummaries) -> BTreeMap<SourceId, usize> {
+fn count_kind_conflicts(summaries: &SortedSummaries) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
-    let keys = kinds.iter().map(|(key, _)| key);
+    let keys = summaries.iter().map(|(key, _)| key);
     let pairs = keys.clone().zip(keys.skip(1));
     // The kinds are compared first, because that is much cheaper than comparing keys.
     for ((key, _), _) in pairs.filter(|((key, kind), (next, next_kind))| kind != next_kind && key == next) {

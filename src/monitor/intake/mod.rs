@@ -110,14 +110,14 @@ pub struct Monitor {
     priority_sources: BTreeSet<SourceId>,
     tally: IngestTally,
     selecting: SelectionTracker,
-    alive: ActiveSources,
+    active_sources: ActiveSources,
     quotas: Quotas,
     coverage: CoverageTracker,
     /// How long a value lasts without a newer sample (since rules 4).
     lookback: Millis,
     recent_losses: RecentLosses,
     overflows: Overflows,
-    rounds: ExportTracker,
+    export_tracker: ExportTracker,
     /// The series whose reported values will be marked as lower bounds, not exact values, in the next window
     /// that closes.
     lower_bounds: Vec<SeriesKey>,
@@ -144,13 +144,13 @@ impl Monitor {
             priority_sources: BTreeSet::new(),
             tally: IngestTally::new(),
             selecting: SelectionTracker::new(),
-            alive: ActiveSources::new(),
+            active_sources: ActiveSources::new(),
             quotas: Quotas::new(),
             coverage: CoverageTracker::new(parameters.rules, parameters.window, started_at),
             lookback: parameters.window.times(DEFAULT_LOOKBACK_WINDOWS),
             recent_losses: RecentLosses::new(started_at),
             overflows: Overflows::new(),
-            rounds: ExportTracker::new(started_at),
+            export_tracker: ExportTracker::new(started_at),
             lower_bounds: Vec::new(),
             catalog: Catalog::new(),
             unreported: None,
@@ -191,13 +191,13 @@ impl Monitor {
 
     /// Sets what the policies do with their series.
     #[doc(hidden)]
-    pub fn set_policy_reads(&mut self, counts: Arc<PolicyReads>) {
-        self.policy_reads = Some(counts);
+    pub fn set_policy_reads(&mut self, reads: Arc<PolicyReads>) {
+        self.policy_reads = Some(reads);
     }
 
     /// Sets how long a value lasts without a newer sample: the cluster's `longest_hold`. Only rules 4 use it.
     pub fn set_lookback(&mut self, lookback: Millis) {
-        // Values that would still last may already have been dropped.
+        // Values that the longer lookback would still cover may already have been dropped, which is a loss.
         if lookback > self.lookback {
             let now = self.oldest_open.start(self.parameters.window);
             self.recent_losses.record_scope(&LossScope::All, |_| true, now.minus(self.lookback));
@@ -281,16 +281,18 @@ impl Monitor {
         origins: &mut Origins,
         now: UnixMillis,
     ) {
-        self.rounds.sync_with_origins(origins);
+        self.export_tracker.sync_with_origins(origins);
         let start = window.start(self.parameters.window);
-        let close = window.end_time(self.parameters.window);
+        let window_end = window.end_time(self.parameters.window);
         // A window's samples still reach a relay during the grace period, so the relay must not have failed
         // then either. The second half of a long grace period is exempt, to allow for slow relays.
-        let age = MAX_HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
-        let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
-        for (source, relay) in origins.unconfirmed_sources(start, until) {
+        let allowed_lag = MAX_HEARTBEAT_AGE.max(Millis::new(now.since(window_end).as_millis() / 2));
+        let required_until =
+            now.minus(allowed_lag).clamp(window_end, window_end.plus(self.parameters.window));
+        for (source, relay) in origins.unconfirmed_sources(start, required_until) {
             self.record_loss(&source, LossCause::RelayUnconfirmed, start, start);
-            if !origins.relay_seen_since(&source, &relay, until) {
+            // The status names a relay only if it is silent, not if it merely lags.
+            if !origins.relay_seen_since(&source, &relay, required_until) {
                 self.coverage.record_unresponsive_relay(source, relay);
             }
         }

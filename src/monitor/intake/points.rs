@@ -31,12 +31,13 @@ impl Monitor {
             self.record_overflows(batch, now);
         }
         let mut points = batch.points_in_context().peekable();
-        // Most requests contain a single source, so look it up only once.
+        // Most requests contain a single source, so accepted points are added to its counters only when the
+        // source changes. No source has an empty name.
         let mut source = "";
-        let mut accepted = 0;
+        let mut uncounted_accepted = 0;
         while let Some((point, context)) = points.next() {
             if !point.has_source(source) {
-                self.count_accepted(source, std::mem::take(&mut accepted));
+                self.count_accepted(source, std::mem::take(&mut uncounted_accepted));
                 source = point.source();
             }
             let mut result = self.ingest_point(&point, context, source, now);
@@ -46,12 +47,12 @@ impl Monitor {
             match result {
                 Ok(()) => {
                     ingested.accepted += 1;
-                    accepted += 1;
+                    uncounted_accepted += 1;
                 }
                 Err(reason) => {
                     // Flush the count first, because a source gets its own counters only once one of its
                     // points is accepted.
-                    self.count_accepted(source, std::mem::take(&mut accepted));
+                    self.count_accepted(source, std::mem::take(&mut uncounted_accepted));
                     *ingested.rejected.entry(reason).or_default() += 1;
                     let key = point.series_key();
                     self.record_refused_point(&key, point.sample.time.to_millis(), reason, now);
@@ -65,7 +66,7 @@ impl Monitor {
                 }
             }
         }
-        self.count_accepted(source, accepted);
+        self.count_accepted(source, uncounted_accepted);
         for (point, bounds) in batch.bounds() {
             self.catalog.set_bounds(point.source(), point.name(), bounds);
         }
@@ -75,7 +76,8 @@ impl Monitor {
         ingested
     }
 
-    /// Lists the rising overflow series of selected metrics as lost, which tells readers that the others are incomplete.
+    /// Records a loss for each selected metric whose overflow series has risen. An OpenTelemetry SDK counts
+    /// events there once it reaches its cardinality limit, so the metric's other series are incomplete.
     fn record_overflows(&mut self, batch: &Batch, now: UnixMillis) {
         let period = (now.minus(self.parameters.window), now);
         for (point, context) in batch.points_in_context() {
@@ -105,6 +107,7 @@ impl Monitor {
         }
         for (source, metrics) in &batch.lost {
             for (name, LostMetric { reason, is_listed }) in metrics {
+                // `ANY_METRIC` stands for points whose metric is unknown, which any policy may read.
                 let is_read = name == ANY_METRIC || self.selecting.is_metric_selected(source, name);
                 if name != ANY_METRIC {
                     self.catalog.add_refusal(
@@ -114,6 +117,7 @@ impl Monitor {
                         is_read && self.dedicated.contains_key(source),
                     );
                 }
+                // `record_not_finite_series` has already recorded the listed series individually.
                 let is_recorded = *is_listed && tracks_senders;
                 if is_read
                     && !is_recorded
@@ -129,7 +133,7 @@ impl Monitor {
     /// Records a lost value for each series that a policy reads and that had a value which is not finite.
     fn record_not_finite_series(&mut self, batch: &Batch, period: (UnixMillis, UnixMillis)) {
         for key in batch.not_finite_series() {
-            // An idle summary's quantiles are NaN, which takes nothing from its count or its mean.
+            // An idle summary's quantiles are NaN, which is a loss only if a selector names the quantile.
             let is_read = if key.attributes.contains_key(QUANTILE_ATTRIBUTE) {
                 self.selecting.is_read_by_attribute(&key, QUANTILE_ATTRIBUTE)
             } else {
@@ -161,6 +165,7 @@ impl Monitor {
         if is_read && let Some(loss) = LossCause::from_refusal(reason) {
             let is_open = !matches!(loss, LossCause::Late | LossCause::Future);
             let period = if is_open { (time, time) } else { (now.minus(self.parameters.window), now) };
+            // An overflow series has events of any series of its metric.
             let part = if is_overflow(key) { LostPart::Metric(&key.name) } else { LostPart::Series(key) };
             self.record_lost_point(&key.source, part, loss, period);
         }
@@ -193,12 +198,14 @@ impl Monitor {
         }
     }
 
+    /// Counts refused points in the source's statistics, and as a quota loss if a quota caused the refusal.
     fn count_refused(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
         // A source that a policy or token names gets its own counters even if none of its points is accepted.
         if let Some(named) = source.filter(|source| self.dedicated.contains_key(*source)) {
             self.tally.track_source(named);
         }
         self.tally.count_refused(source, reason, points);
+        // Clients can make up source names, so quota losses are tracked only for a bounded number.
         let is_reported = |source: &&SourceId| {
             self.tally.by_source.contains_key(*source) || self.quotas.has_capacity_for(source)
         };
@@ -210,6 +217,8 @@ impl Monitor {
         }
     }
 
+    /// Checks that a point's window is open, and adds the point to its source's partition. Also records the
+    /// point's metric in the catalog, and under rules 4 its sender's export.
     fn ingest_point(
         &mut self,
         point: &BatchPoint<'_>,
@@ -221,9 +230,11 @@ impl Monitor {
         let tracks_senders = self.parameters.rules.tracks_senders();
         let is_end = point.sample.measure == SampleValue::Ended;
         let window = WindowIndex::from_time(time, self.parameters.window);
+        // After a restart, the windows of the downtime still accept samples.
         let oldest_open =
             self.unreported.as_ref().map_or(self.oldest_open, |unreported| unreported.oldest_open);
         // Prometheus dates an end marker back to the scrape that did not happen, and a timeout to its start.
+        // Under rules 4, such a point is not late, and takes effect in the oldest open window.
         let is_backdated = || {
             is_end
                 || (is_failed_scrape(point, context.role)
@@ -241,6 +252,7 @@ impl Monitor {
             Some(dedicated) => (true, dedicated),
             None => (false, &mut self.others),
         };
+        // A failed scrape is recorded even if its point is late.
         if tracks_senders {
             partition.exports().record_missed_scrape(point, context, window);
         }
@@ -252,6 +264,7 @@ impl Monitor {
         }
         let add_to_catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
+            // Other than heartbeats, deltas may be exported only when something happens.
             let is_delta = matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _));
             if is_heartbeat(key) || !is_delta {
                 self.catalog.mark_periodic(&key.source, &key.name);
@@ -268,8 +281,9 @@ impl Monitor {
         if matches!(context.role, PointRole::Bucket(bound) if bound.is_finite()) {
             self.catalog.mark_buckets(source, point.name());
         }
+        // A report with a selection also lists the sources that sent anything.
         if added.is_ok() && self.selecting.has_selection() {
-            self.alive.record(window, source, || has_quota);
+            self.active_sources.record(window, source, || has_quota);
         }
         added
     }

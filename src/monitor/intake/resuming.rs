@@ -51,7 +51,8 @@ impl Monitor {
         monitor
     }
 
-    /// Continues at `now` with this window length, and records the time since the last report as a loss. Needs rules 4.
+    /// Continues at `now` after a replay of the telemetry log, with this window length. Records the time
+    /// since the last report as a loss, and keeps that time's increases for the next report. Needs rules 4.
     #[doc(hidden)]
     pub fn resume(&mut self, window: Millis, now: UnixMillis) {
         let old_window = self.parameters.window;
@@ -59,6 +60,7 @@ impl Monitor {
             .unreported
             .take()
             .unwrap_or(Unreported { oldest_open: self.oldest_open, increases: BTreeMap::new() });
+        // The coverage tracker is replaced below, so keep its losses.
         for scope in self.coverage.scopes_without_samples(now) {
             self.recent_losses.record_scope(scope, |source| self.dedicated.contains_key(source), now);
         }
@@ -67,12 +69,15 @@ impl Monitor {
         if downtime > self.lookback {
             self.recent_losses.record_scope(&LossScope::All, |_| true, now);
         }
+        // Give relays time to deliver their backlog before the first report.
         let ready_at = now.plus(downtime.min(WAIT_FOR_RELAYS));
         let first_reported = WindowIndex::from_time(ready_at, window);
         if window == old_window {
+            // Recent windows stay open for that backlog.
             self.close_unreported(&mut unreported, WindowIndex::from_time(now.minus(MAX_BACKLOG), window));
             self.oldest_open = self.oldest_open.max(first_reported);
         } else {
+            // Windows of the old length cannot continue, so close all of them.
             self.close_unreported(&mut unreported, WindowIndex::new(u64::MAX));
             self.parameters = self.parameters.with_window(window);
             self.selecting = self.selecting.to_empty();
@@ -103,12 +108,14 @@ impl Monitor {
         Some(unreported)
     }
 
+    /// Closes the windows before `until` without reporting them, and adds their increases to `unreported`.
     fn close_unreported(&mut self, unreported: &mut Unreported, until: WindowIndex) {
         let length = self.parameters.window;
         let first_reported = self.oldest_open;
         while let Some(window) = self.partitions().filter_map(SourcePartition::oldest_window).min()
             && window < until
         {
+            // `close_partitions` refuses windows before `oldest_open`, so move that back until the loop ends.
             self.oldest_open = window;
             for (series, summary) in self.close_partitions(window).unwrap_or_default() {
                 let SeriesSummary::Combined(CombinedSeries { value: CombinedValue::Growth(growth), .. }) =
@@ -117,6 +124,7 @@ impl Monitor {
                     continue;
                 };
                 for (age, increase) in growth.increases {
+                    // Store a time instead of an age, because the window that reports it is not known yet.
                     let start = age.windows().map(|age| window.start(length).minus(length.times(age)));
                     let sum =
                         unreported.increases.entry(series.clone()).or_default().entry(start).or_default();
@@ -134,6 +142,7 @@ impl Unreported {
     pub(super) fn add_to(self, summaries: &mut SortedSummaries, window: WindowIndex, length: Millis) {
         let mut by_series = BTreeMap::from_iter(std::mem::take(summaries));
         for (series, increases) in self.increases {
+            // A series that has no value in this window gets an empty entry to carry its increases.
             let summary = by_series.entry(series).or_insert(SeriesSummary::Combined(CombinedSeries {
                 freshness: Freshness::Overdue,
                 interval: Millis::ZERO,
@@ -156,12 +165,14 @@ impl Unreported {
     }
 }
 
+/// Adds increases from unreported windows to a series' summary, and marks the series as sampled.
 fn add_increases(series: &mut CombinedSeries, increases: impl Iterator<Item = (IncreaseAge, Quantity)>) {
     let mut growth = match std::mem::replace(&mut series.value, CombinedValue::Unchanged) {
         CombinedValue::Growth(growth) => *growth,
         CombinedValue::Level(_) | CombinedValue::Unchanged => CombinedGrowth::default(),
     };
-    // The fold counts only a sampled series' events. Its carried value and rate must not become news with them.
+    // The fold counts only the events of a sampled series. Marking this one as sampled must not make its
+    // carried value look new, so that value becomes doubtful and its rate unknown.
     if series.freshness != Freshness::Sampled {
         series.freshness = Freshness::Sampled;
         growth = CombinedGrowth {

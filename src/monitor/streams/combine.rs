@@ -56,7 +56,8 @@ pub(super) struct SeriesCombiner<'a> {
 }
 
 impl<'a> SeriesCombiner<'a> {
-    /// Applies a stream's samples in this window, and adds the stream if it has a value.
+    /// Applies a stream's samples in this window, and records what they show about its series. If the stream
+    /// has a value, it becomes one of the parts that [`Self::finish`] combines.
     pub(super) fn add(
         &mut self,
         stream: &'a mut Stream,
@@ -65,12 +66,12 @@ impl<'a> SeriesCombiner<'a> {
     ) {
         let sampled = take_if_next(&mut samples.levels, window.key)
             .and_then(|levels| apply_levels(stream, levels, window));
-        let is_counted = self.apply_counts(stream, samples, window);
+        let has_counter_sample = self.apply_counter_samples(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
         self.has_end_marker |= marker.is_some();
         self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
-        // A process with a second export is no task, even if an outage has hidden its interval.
+        // A process that has exported twice is long-running, even if an outage has hidden its interval.
         let has_second_export =
             (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
         self.has_regular_sender |=
@@ -84,13 +85,14 @@ impl<'a> SeriesCombiner<'a> {
             self.reset_senders.push(window.key.sender);
         }
         if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
-            // A counter that is older than this replica belongs to a process that runs for long.
+            // A counter whose first increase is unknown predates this replica, so its process is long-running
+            // and must export again within the longest interval.
             let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
             self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
         }
         // A counter's last increase happened, even if the stream has ended since.
-        if is_counted || stream.is_live(window.closing) || stream.is_unreachable {
-            let freshness = if is_counted {
+        if has_counter_sample || stream.is_live(window.closing) || stream.is_unreachable {
+            let freshness = if has_counter_sample {
                 Freshness::Sampled
             } else if stream.is_unreachable && stream.newest < window.closing.oldest_live() {
                 Freshness::LongUnreachable
@@ -119,8 +121,9 @@ impl<'a> SeriesCombiner<'a> {
         self.has_end_marker && !self.may_continue
     }
 
-    /// Applies what the window shows of a counter. Returns whether it shows anything.
-    fn apply_counts(
+    /// Applies a counter's totals or deltas in this window, or an export that omits the counter and so shows
+    /// an increase of zero. Returns `false` if there is none of these, or if the stream is a level.
+    fn apply_counter_samples(
         &mut self,
         stream: &mut Stream,
         samples: &mut SampleCursor<'_>,
@@ -131,32 +134,37 @@ impl<'a> SeriesCombiner<'a> {
         let StreamValue::Counter(counter) = &stream.value else { return false };
         let is_left_out = totals.is_none() && deltas.is_none();
         let export = if is_left_out && !stream.has_ended {
-            counter.export_without_it(stream.newest, stream.gaps, window)
+            counter.omitting_export_time(stream.newest, stream.gaps, window)
         } else {
             None
         };
         if is_left_out && export.is_none() {
             return false;
         }
-        let previous = (stream.first > UnixMillis::ZERO).then_some(stream.newest);
-        let of_totals = totals.iter().flat_map(|totals| totals.samples.times());
+        let has_earlier_sample = stream.first > UnixMillis::ZERO;
+        let previous = has_earlier_sample.then_some(stream.newest);
+        let total_times = totals.iter().flat_map(|totals| totals.samples.times());
         let gap = stream.advance(
-            of_totals.chain(deltas.into_iter().flat_map(SampleSet::times)).chain(export),
+            total_times.chain(deltas.into_iter().flat_map(SampleSet::times)).chain(export),
             window.closing.lookback,
         );
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         let elapsed = previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous));
         counter.begin_window(elapsed, stream.gaps, window.closing);
+
+        // Add the increases, and record the gap from which the export interval is estimated.
         if let Some(totals) = totals {
             counter.add_totals(totals, stream.gaps, window, &mut self.increases);
             stream.gaps.push(gap);
         } else if let Some(deltas) = deltas {
             counter.add_deltas(deltas, window.closing, &mut self.increases);
-            // Processes that share an identity fill each other's gaps, but each delta states its own period.
+            // Processes that share an identity fill each other's gaps, so a delta's own period may be the
+            // longer and true interval. A period above the lookback is an outage.
             let counts_own_period = gap > Millis::ZERO && counter.period <= window.closing.lookback;
             stream.gaps.push(if counts_own_period { gap.max(counter.period) } else { gap });
         } else {
             counter.mark_left_out();
+            // With a shared identity, the export may be another process's. A gap of zero is not recorded.
             stream.gaps.push(if window.key.sender.is_one_process() { gap } else { Millis::ZERO });
         }
         true
@@ -176,6 +184,8 @@ impl<'a> SeriesCombiner<'a> {
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let mut value = match entry.kind {
             MetricKind::Gauge => {
+                // A recent loss may hide a whole sender, unless `instance` shows that the series has only
+                // one.
                 let may_lack_sender = !closing.losses.is_complete(&entry.key, closing.has_quota)
                     && !entry.key.attributes.contains_key(INSTANCE_LABEL);
                 CombinedValue::Level(CombinedLevel {
@@ -186,12 +196,14 @@ impl<'a> SeriesCombiner<'a> {
             MetricKind::Sum => {
                 CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
             }
-            MetricKind::RisingSum => self.growth(closing, freshness, false),
+            MetricKind::RisingSum => self.growth(closing, freshness, None),
             MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
-                self.growth(closing, freshness, true)
+                self.growth(closing, freshness, Some(PooledValues::default()))
             }
         };
         if let CombinedValue::Growth(growth) = &mut value {
+            // For a lookback after a change of unit, values in both units may be combined. Zero means no
+            // change.
             let is_recent = |at| at > UnixMillis::ZERO && closing.start().since(at) <= closing.lookback;
             growth.unit =
                 if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit };
@@ -238,18 +250,21 @@ impl<'a> SeriesCombiner<'a> {
         self.may_continue = false;
     }
 
-    /// Returns the statistics of the senders that are on time, and that no new one may have replaced. If there is none,
-    /// the newest is assumed to exist.
+    /// Pools the statistics of a gauge's senders. Those that may have ended or been replaced are reported
+    /// separately, as doubt.
     fn gauge(&self) -> Option<CombinedLevel> {
         let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
         let latest_start = self.parts.iter().map(|part| part.stream.first).max()?;
+        // A sender that has been silent since a new one started may have been replaced by it.
         let is_on_time = |part: &Part<'_>| {
             part.freshness == Freshness::Sampled
                 || (part.freshness == Freshness::Carried && part.stream.newest >= latest_start)
         };
+        // If no sender is on time, the newest one is assumed to still exist.
         let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
         let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
         let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
+        // Senders that have been unreachable for over a lookback no longer count at all.
         let overdue =
             self.parts.iter().filter(|part| !is_certain(part) && part.freshness > Freshness::LongUnreachable);
         let overdue = overdue.map(Part::level).reduce(pooled);
@@ -259,12 +274,15 @@ impl<'a> SeriesCombiner<'a> {
         Some(CombinedLevel { last, doubt, ..certain })
     }
 
+    /// Adds up the senders of an up-down counter, with how far the sum would fall or rise without those that
+    /// may have ended.
     fn sum_of_levels(&self, freshness: Freshness) -> CombinedLevel {
         let mut total = constant(Quantity::ZERO);
         for level in self.parts.iter().map(Part::level) {
             total.last = total.last.plus(level.last);
             total.min = total.min.plus(level.min);
             total.max = total.max.plus(level.max);
+            // The total counts as one sample, so its `sum` is the sum of the senders' means.
             total.sum = total.sum.plus(level.sum.divided_by(level.samples).unwrap_or(level.last));
         }
         let fall = self.doubtful_part(freshness, |level| level.max);
@@ -277,25 +295,30 @@ impl<'a> SeriesCombiner<'a> {
         let amount = |part: &Part<'_>| amount(part.level()).max(Quantity::ZERO);
         let parts = self.parts.iter();
         if freshness == Freshness::Overdue {
+            // Every stream is overdue. The newest is assumed to still exist, and all others may have ended.
             let newest = parts.clone().map(|part| part.stream.newest).max();
             let older = parts.filter(|part| Some(part.stream.newest) != newest);
             return older.map(amount).fold(Quantity::ZERO, Quantity::plus);
         }
-        // A new stream either replaces one that has been silent since, as a restarted process does, or may itself be
-        // short-lived. So each new stream takes away one of these.
+        // Overdue streams may all have ended. In addition, each new stream either replaces one that has been
+        // silent since it started, or is short-lived itself. So one candidate may have ended per new stream,
+        // and the worst case takes the largest ones.
         let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
-        let is_untried = |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
+        let has_exported_once =
+            |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
         let latest_start = parts.clone().map(|part| part.stream.first).max();
         let oldest_on_time =
             parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
-        let new_streams =
-            parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest_on_time).count();
+        let new_streams = parts
+            .clone()
+            .filter(|part| has_exported_once(part) || Some(part.stream.first) > oldest_on_time)
+            .count();
         let is_candidate = |part: &&Part<'_>| {
-            is_untried(part) || (is_on_time(part) && Some(part.stream.newest) < latest_start)
+            has_exported_once(part) || (is_on_time(part) && Some(part.stream.newest) < latest_start)
         };
         let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
         candidates.sort_unstable_by(|one, other| other.cmp(one));
-        let overdue = parts.filter(|part| !is_on_time(part) && !is_untried(part)).map(amount);
+        let overdue = parts.filter(|part| !is_on_time(part) && !has_exported_once(part)).map(amount);
         overdue.chain(candidates.into_iter().take(new_streams)).fold(Quantity::ZERO, Quantity::plus)
     }
 
@@ -307,14 +330,22 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
-    fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
+    /// Combines the increases and rates of a counter's streams. Increases of senders that may have ended
+    /// count as doubtful. For a histogram or summary, `values` collects the observed values.
+    fn growth(
+        &self,
+        closing: &Closing<'_>,
+        freshness: Freshness,
+        mut values: Option<PooledValues>,
+    ) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
+        // If short tasks export once each, the series stays current until the next task is overdue.
         let expects_next_task = freshness == Freshness::Overdue
             && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
         let mut growth = CombinedGrowth::default();
-        let mut values = has_values.then(PooledValues::default);
-        let slowest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
+        let longest_interval =
+            self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
         let duplicates = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
         for (index, part) in self.parts.iter().enumerate() {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
@@ -325,7 +356,7 @@ impl<'a> SeriesCombiner<'a> {
                 || part.stream.has_periodic_sender
                 || part.stream.gaps.interval(closing.lookback).is_some()
                 || !is_overdue(closing.end().since(part.stream.newest), counter.period);
-            // Without a punctual sender, the series keeps the value of its newest window with samples.
+            // If all senders are overdue, the series keeps the value of its newest window with samples.
             let keeps_last_value = freshness == Freshness::Overdue
                 && part.stream.newest >= newest_window
                 && (may_continue || expects_next_task);
@@ -339,9 +370,14 @@ impl<'a> SeriesCombiner<'a> {
             if (is_certain || may_continue)
                 && let Some(values) = &mut values
             {
-                values.add(counter, is_certain, part.period_of_values(counter, slowest).max(closing.length));
+                values.add(
+                    counter,
+                    is_certain,
+                    part.period_of_values(counter, longest_interval).max(closing.length),
+                );
             }
             growth.lacks_rates |= counter.is_undated;
+            // During a deploy, count only one of a worker and its replacement.
             if !duplicates.contains(&index) {
                 self.add_rate(&mut growth, part, counter, closing);
             }
@@ -354,7 +390,8 @@ impl<'a> SeriesCombiner<'a> {
         CombinedValue::Growth(Box::new(growth))
     }
 
-    /// Adds a counter's rate to its series' `growth`. A sampled increase without a usable period counts as unpaced.
+    /// Adds a counter's rate to its series' `growth`. A new increase from which no rate follows, such as that
+    /// of a task that exports once, is added to `unpaced` instead.
     fn add_rate(
         &self,
         growth: &mut CombinedGrowth,
@@ -363,17 +400,20 @@ impl<'a> SeriesCombiner<'a> {
         closing: &Closing<'_>,
     ) {
         let Pace { increase, elapsed } = counter.newest_pace();
-        let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
+        let has_measured_period =
+            elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
         // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
         let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
         // The deltas of processes that share an identity overlap.
         let covered =
             if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
-        if !is_paced && is_worker && covered > closing.length {
+        if !has_measured_period && is_worker && covered > closing.length {
+            // Use the period that the increase covers, until the worker's next export is overdue.
             if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                 growth.add_rate(increase, covered);
             }
-        } else if is_paced && part.freshness > Freshness::Overdue {
+        } else if has_measured_period && part.freshness > Freshness::Overdue {
+            // The usual case: the sender is on time, and the time between its samples is known.
             let pace = counter.pace();
             growth.add_rate(pace.increase, pace.elapsed);
         } else if part.freshness == Freshness::Sampled {
@@ -390,6 +430,7 @@ impl Part<'_> {
             // The period of a task's only export is its lifetime, which must not lower the share of long tasks.
             slowest.unwrap_or(Millis::ZERO)
         } else if (self.is_one_process && counter.covered() > Millis::ZERO) || elapsed == Millis::ZERO {
+            // The stated periods are reliable for one process, and the only ones if no time has elapsed.
             counter.covered()
         } else {
             // Processes that share an identity take turns, so one export stands for all of them. A delta without a

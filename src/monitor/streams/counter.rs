@@ -89,15 +89,18 @@ impl Dip {
         dip
     }
 
-    /// Like [`Self::deepen`], for a sender that has kept running. The system that it observes may have been reset, so
-    /// after a deep fall only a return in one step is a correction.
+    /// Like [`Self::deepen`], for a sender that has kept running. Returns `None` if the earlier total is so
+    /// small that new events could easily reach it again.
     fn without_restart(
         earlier: Option<Box<Self>>,
         before: &Amount,
         after: Quantity,
         at: UnixMillis,
     ) -> Option<Box<Self>> {
+        // The earlier dip continues only if the total has not risen since.
         let mut dip = Self::deepen(earlier.filter(|dip| dip.bottom == before.value), before, after, at);
+        // After a deep fall, the observed system may have been reset, so only a return in one step counts as
+        // a correction.
         if matches!(CounterDrop::classify(dip.peak.value, after, || false), CounterDrop::Reset) {
             dip.steps = 1;
         }
@@ -120,7 +123,8 @@ impl Counter {
     /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
     pub(super) fn begin_window(&mut self, elapsed: Millis, gaps: Gaps, closing: &Closing<'_>) {
         let [previous, _] = self.paces;
-        // A normal period must not be averaged with the outage before it.
+        // `pace` may average this window with the previous one. Forget a previous one that covers an outage,
+        // unless this one is too short to give a rate by itself.
         let follows_outage = self.is_catching_up || previous.elapsed > closing.lookback;
         let is_short = || elapsed.times(2) < gaps.usual(closing.lookback).unwrap_or(closing.length);
         let earlier = if !follows_outage || is_short() { previous } else { Pace::default() };
@@ -128,7 +132,9 @@ impl Counter {
         *self = Self { total: self.total.take(), paces, ..Self::default() };
     }
 
-    /// Adds a window's running totals. `gaps` are those before the window.
+    /// Turns a window's running totals into increases, and adds them to the counter and to `increases`. An
+    /// increase whose period is unknown is added as doubtful. `gaps` are the stream's gaps before this
+    /// window.
     pub(super) fn add_totals(
         &mut self,
         totals: &CumulativeSamples,
@@ -137,21 +143,23 @@ impl Counter {
         increases: &mut IncreasesByAge,
     ) {
         let closing = window.closing;
-        // Each server of a pair may read the total from another cache.
-        let reordering = if window.is_paired { closing.lookback } else { SCRAPE_TIMEOUT };
+        // Two servers that scrape one target may read different caches, so their totals can be further out of
+        // order.
+        let max_reordering = if window.is_paired { closing.lookback } else { SCRAPE_TIMEOUT };
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();
             let mut dip = None;
             let mut correction = None;
             // The increase and the start of its period, unless the increase is unknown.
-            let known = match &mut self.total {
+            let known_increase = match &mut self.total {
                 None => None,
                 Some(last) if totals.restarts && total.value < last.amount.value => {
                     let comes_back = || samples.clone().any(|(_, later)| later.value >= last.amount.value);
                     match CounterDrop::classify(last.amount.value, total.value, comes_back) {
                         CounterDrop::Reset => Some((total.clone(), last.at)),
-                        CounterDrop::OutOfOrder if time.since(last.at) <= reordering => continue,
+                        CounterDrop::OutOfOrder if time.since(last.at) <= max_reordering => continue,
+                        // This may be a reset or an error, so the increase is anything up to the new total.
                         CounterDrop::OutOfOrder | CounterDrop::Unclear => {
                             dip = Some(Dip::deepen(last.dip.take(), &last.amount, total.value, time));
                             None
@@ -164,19 +172,22 @@ impl Counter {
                     Some((total.increase_since(&last.amount), last.at))
                 }
                 Some(last) => {
+                    // The total did not fall. A step that undoes an earlier dip may be a correction, not new
+                    // events.
                     dip = last.dip.take();
                     let corrected = dip.as_ref().and_then(|dip| dip.corrected(&last.amount, total));
                     correction = corrected.map(|corrected| corrected.increase_since(&last.amount));
                     Some((total.increase_since(corrected.unwrap_or(&last.amount)), last.at))
                 }
             };
+            // A dip ends once the total has recovered, or when it is too old to be corrected.
             dip.take_if(|dip| total.value >= dip.peak.value || time.since(dip.at) > SERIES_IDLE_TIMEOUT);
             self.was_reset |= totals.restarts && self.total() > Some(total.value);
             self.total = Some(RunningTotal { amount: total.clone(), at: time, dip });
             if let Some(correction) = correction {
                 self.add_undated(&correction, increases);
             }
-            let Some((increase, since)) = known else {
+            let Some((increase, since)) = known_increase else {
                 self.add_undated(total, increases);
                 continue;
             };
@@ -192,11 +203,14 @@ impl Counter {
         increases: &mut IncreasesByAge,
     ) {
         for (time, (start, increase)) in deltas.retained_samples() {
+            // A delta without a start time has no known period.
             let since = if *start == UnixNanos::ZERO { time } else { start };
             self.add(increase, since.to_millis(), time.to_millis(), false, closing, increases);
         }
     }
 
+    /// Adds an increase over the period from `since` to `until`, to the counter and to `increases`. If that
+    /// period covers an outage, the increase may belong to earlier exports, so it is doubtful.
     fn add(
         &mut self,
         increase: &Amount,
@@ -217,9 +231,9 @@ impl Counter {
             self.covered.saturating_add(u32::try_from(until.since(since).as_millis()).unwrap_or(u32::MAX));
         let [newest_pace, _] = &mut self.paces;
         newest_pace.increase = newest_pace.increase.plus(increase.value);
-        let windows =
+        let age_in_windows =
             closing.window.index().saturating_sub(WindowIndex::from_time(since, closing.length).index());
-        add_increase(increases, IncreaseAge::from_windows(windows), increase.value);
+        add_increase(increases, IncreaseAge::from_windows(age_in_windows), increase.value);
     }
 
     /// Adds an amount that may consist of events from any time.
@@ -233,8 +247,9 @@ impl Counter {
         self.doubtful = self.doubtful.plus(&Amount::new(amount.value, amount.sum));
     }
 
-    /// Returns the time of an export in this window that shows that a delta counter did not rise since `newest`.
-    pub(super) fn export_without_it(
+    /// Returns the time of the sender's export in this window, if that export omits this delta counter and so
+    /// shows that it has not risen since its last sample at `newest`.
+    pub(super) fn omitting_export_time(
         &self,
         newest: UnixMillis,
         gaps: Gaps,
@@ -242,7 +257,7 @@ impl Counter {
     ) -> Option<UnixMillis> {
         let closing = window.closing;
         if self.has_total() {
-            return None;
+            return None; // Omitting a cumulative counter does not show that it is unchanged.
         }
         let export = window.export?;
         if export <= newest.plus(export_spread(closing.length)) {
@@ -304,8 +319,10 @@ fn covers_outage(since: UnixMillis, until: UnixMillis, gaps: Gaps, window: &Stre
         // A pair's gaps are uneven, so one with a lost sample can look normal.
         Some(_) if follows_loss && window.is_paired => true,
         Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
+        // Without a usual gap, only an expired value or a known loss indicates an outage.
         None => gap > closing.lookback || follows_loss,
     };
+    // A gap within this window, or of at most half a window, is too short to count.
     is_unusual && since < closing.start() && gap.times(2) > closing.length
 }
 

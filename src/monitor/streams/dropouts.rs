@@ -21,6 +21,8 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 const KEPT_FOR_LOOKBACKS: u64 = 5;
 
 impl SenderStreams {
+    /// Gives a summary to each summed level that has expired without an end marker while its sender still
+    /// exports. Its last value may still be true, so it stays a possible part of the sum for a few lookbacks.
     pub(super) fn keep_dropouts(
         &mut self,
         closing: &Closing<'_>,
@@ -28,7 +30,8 @@ impl SenderStreams {
         index: &SeriesIndex,
         summaries: &mut SeriesTable<SeriesSummary>,
     ) {
-        // Some senders leave out a series instead of sending 0, and the page for a maximum must end with it.
+        // Only sums keep such values. Some senders omit a series instead of sending 0, and an alert on a
+        // maximum must then end.
         let Some(sums) = closing.sums else { return };
         let oldest_kept = closing.end().minus(closing.lookback.times(KEPT_FOR_LOOKBACKS));
         let still_exports = |sender: SenderId| {
@@ -53,6 +56,8 @@ impl SenderStreams {
         if dropouts.is_empty() {
             return;
         }
+
+        // Find when each metric last gained a live stream, which may have replaced a dropout.
         let mut latest_starts = BTreeMap::new();
         for (key, stream) in self.streams.iter().filter(|(_, stream)| stream.is_live(closing)) {
             let Some(entry) = index.entry(key.series) else { continue };

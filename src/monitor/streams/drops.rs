@@ -15,7 +15,10 @@ pub(crate) enum CounterDrop {
 }
 
 impl CounterDrop {
+    /// Interprets a fall from `before` to `after`. `comes_back` returns whether a later sample in the window
+    /// regains `before`.
     pub(crate) fn classify(before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
+        // At least 90% remains if two servers read the counter in one order and reported it in the other.
         if after.times(10) >= before.times(9) {
             Self::OutOfOrder
         } else if after.times(2) <= before && !comes_back() {

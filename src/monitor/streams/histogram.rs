@@ -12,7 +12,9 @@ const COMMON_PERIOD: Millis = Millis::from_secs(86_400);
 pub(super) struct PooledValues(NewestValues);
 
 impl PooledValues {
-    /// Adds the newest values of a stream, which stand for `period`.
+    /// Adds the newest values of a stream, which cover `period`. They are weighted by how often that period
+    /// fits into `COMMON_PERIOD`. Unless `is_certain`, the sender may have ended, and its values count as
+    /// doubtful.
     pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
         let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
         let scaled = |amount: &Amount| {
@@ -29,6 +31,9 @@ impl PooledValues {
                     if values.buckets.is_empty() { buckets } else { values.buckets.merge(&buckets) };
             }
         }
+
+        // Track the highest quantiles of the doubtful values. `counter.doubtful` has no buckets, so any value
+        // in it makes them unknown.
         if counter.doubtful.value > Quantity::ZERO {
             values.doubtful_quantiles = None;
         } else if !is_certain && counter.newest.value > Quantity::ZERO {

@@ -124,7 +124,8 @@ impl SenderStreams {
         }
     }
 
-    /// Applies a window's samples, and returns the summary of each series that has a value.
+    /// Applies a window's samples, and returns the summary of each series that has a value. Also records the
+    /// series that have ended, and those whose sender stopped without a final export.
     pub(crate) fn close(
         &mut self,
         closing: &Closing<'_>,
@@ -167,6 +168,7 @@ impl SenderStreams {
                 turnover.add(series, combined.freshness, lifetime);
             }
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
+            // A sender may have crashed if its counter was reset, or if its next export is overdue.
             if let Some(source) = entry.map(|entry| &entry.key.source) {
                 cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
@@ -201,8 +203,8 @@ impl SenderStreams {
         }
     }
 
-    /// Returns the senders whose last export was not a final one. A counter that began shortly before a
-    /// final export cannot show that it came early, but the sender's older ones do.
+    /// Returns the `overdue` senders that seem to have crashed. A process that shuts down cleanly sends a
+    /// final export before it is due, so a sender is cleared only if its last export came early.
     fn find_cut_off_senders<'a>(
         &self,
         overdue: BTreeSet<(&'a SourceId, SenderId, UnixMillis)>,
@@ -213,13 +215,14 @@ impl SenderStreams {
             return cut_off;
         }
         let counters = self.streams.iter().filter(|(key, _)| key.start > UnixNanos::ZERO);
-        let timed = BTreeSet::from_iter(
+        let last_samples = BTreeSet::from_iter(
             counters.filter_map(|(key, stream)| Some((key.sender, stream.newest, stream.is_early?))),
         );
         for (source, sender, at) in overdue {
             let mut last_export =
-                timed.range((sender, at.minus(spread), false)..=(sender, at.plus(spread), true));
-            // A young counter whose only gap has a lost export seems early, which an older one disproves.
+                last_samples.range((sender, at.minus(spread), false)..=(sender, at.plus(spread), true));
+            // All counters with a known interval must agree. A young one whose only gap includes a lost
+            // export wrongly seems early.
             if last_export.clone().next().is_none() || !last_export.all(|(_, _, is_early)| *is_early) {
                 cut_off.push((source, sender));
             }
@@ -227,6 +230,8 @@ impl SenderStreams {
         cut_off
     }
 
+    /// Creates a stream for each key that has its first samples in this window. For a cumulative counter,
+    /// also decides whether its first value counts from zero.
     fn add_new_streams(
         &mut self,
         closing: &Closing<'_>,
@@ -247,13 +252,17 @@ impl SenderStreams {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
                     let (_, first) = totals.samples.values_by_time().next()?;
-                    // An exporter that reads its totals from a database states a new start time after each restart.
+                    // An exporter that reads its totals from a database states a new start time after each
+                    // restart. So a first value that continues an earlier stream's total must not count from
+                    // zero.
                     let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
+                    // A sender that was already exporting can continue only its own total.
                     let may_replace = |sender| sender == key.sender || !self.exports.is_periodic(key.sender);
                     let continues_old_total = old
                         .iter()
                         .any(|(sender, continued)| continued.contains(&first.value) && may_replace(*sender));
                     if continues_old_total {
+                        // A small total may also be a burst of new events, so record it as being in doubt.
                         let may_be_coincidence = first.value < UNMISTAKABLE_TOTAL;
                         if may_be_coincidence {
                             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
@@ -267,11 +276,13 @@ impl SenderStreams {
         }
     }
 
-    /// Returns the values that would continue the series' totals, for those that took many exports to build up.
+    /// Returns, for each stream of the series whose total took many exports to build up, the range of values
+    /// that would continue that total.
     fn old_totals(&self, series: SeriesId) -> Vec<(SenderId, RangeInclusive<Quantity>)> {
         let continued = |(key, stream): (&StreamKey, &Stream)| {
             let StreamValue::Counter(counter) = &stream.value else { return None };
             let total = counter.total()?;
+            // A continued total has risen by at most four recent increases, plus 5%.
             let step = counter.newest.value.times(4);
             let is_old = stream.first < stream.newest && total >= MIN_STORED_TOTAL && total > step;
             is_old.then_some((key.sender, total..=total.plus(step).plus(total.divided_by(20)?)))
@@ -279,8 +290,9 @@ impl SenderStreams {
         self.streams.range(StreamKey::all_of(series)).filter_map(continued).collect()
     }
 
-    /// Returns a time at which a new cumulative stream was still zero, if one is known. Records the series if its first
-    /// value is likely to be new although that is in doubt.
+    /// Returns a time at which a new cumulative stream was still zero. That follows from a recent start time,
+    /// or from an earlier export of its process without it. If there is none, a first value that may be new
+    /// events is recorded in `large_first_values`.
     fn time_of_zero(
         &mut self,
         closing: &Closing<'_>,
@@ -291,14 +303,18 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) -> Option<UnixMillis> {
         let is_complete = || closing.losses.is_complete(&entry.key, closing.has_quota);
-        // A downtime does not change what an export from before it lacked, but a loss is known only for one lookback.
-        let was_whole = |export: &Export| {
+        // An earlier export proves that the counter was absent only if none of its points was lost. A later
+        // downtime does not change that, but losses are remembered for only one lookback.
+        let was_fully_received = |export: &Export| {
             export.at > closing.end().minus(closing.lookback)
                 && closing.losses.is_complete_but_for_downtime(&entry.key, closing.has_quota)
         };
-        let earlier =
-            self.exports.earlier(key.sender).filter(|earlier| is_complete() || was_whole(&earlier.export));
+        let earlier = self
+            .exports
+            .earlier(key.sender)
+            .filter(|earlier| is_complete() || was_fully_received(&earlier.export));
         let own = if key.sender.is_one_process() { earlier } else { None };
+        // The stream started while the monitor was running, and cannot have been evicted.
         if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
             let start = key.start.to_millis();
             return Some(match (own, earlier) {
@@ -327,10 +343,13 @@ impl SenderStreams {
         if has_joined && first.value > Quantity::ZERO && is_complete() && !may_be_old() {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
         }
+        // Without a usable start time, only the same process's earlier export can show that the counter is
+        // new.
         let own = own?;
         if own.has_evicted_counter || may_be_old() || !is_same_target(own.export) {
             return None;
         }
+        // An exporter can also start to show an old total, so the first value must fit a credible rate.
         let period = time.to_millis().since(own.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
         let largest_credible =
             Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
@@ -351,7 +370,8 @@ impl SenderStreams {
         let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
         let mut buckets = 0;
         self.streams.retain(|key, stream| {
-            // A regular counter shows that its successor is a worker, and not a task that exports once.
+            // A total is the baseline of the next increase. A regular counter shows that its successor is
+            // long-running, and not a task that exports once.
             let is_kept = stream.has_total() || stream.is_regular_counter(closing);
             let is_needed = stream.is_live(closing)
                 || stream.is_unreachable
@@ -370,6 +390,7 @@ impl SenderStreams {
         if quota::fits(self.streams.len(), buckets, self.limit) {
             return lost;
         }
+        // Over the quota, first drop the expired levels that are kept only to learn their interval.
         self.streams.retain(|_, stream| {
             stream.is_live(closing) || stream.is_unreachable || !stream.may_be_slow_level(closing)
         });
@@ -382,6 +403,7 @@ impl SenderStreams {
             if is_live && let Some(entry) = index.entry(key.series) {
                 *lost.entry(entry.key.source.clone()).or_default() += 1;
             }
+            // An evicted total must not be counted from zero if it returns. Deltas have no total.
             if key.start != StreamKey::DELTA_START {
                 index.forget_stream(key.series, key.start);
                 self.exports.record_evicted_counter(key.sender);

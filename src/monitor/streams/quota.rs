@@ -34,6 +34,8 @@ pub(crate) fn surplus(
         let by_time = (other_time, other.start).cmp(&(time, key.start));
         by_source.then(by_time).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
     });
+
+    // Rank each stream by the memory that it and its source's newer streams use.
     let mut ranked: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
     for of_source in streams.chunk_by(|(key, ..), (next, ..)| source(key) == source(next)) {
         let mut used_by_source = 0;
@@ -43,6 +45,8 @@ pub(crate) fn surplus(
         }
     }
     ranked.sort_by_key(|(used_by_source, ..)| *used_by_source);
+
+    // Keep streams in that order until the quota is full.
     let mut total_buckets = 0;
     let mut surplus = Vec::new();
     for (count, (_, key, buckets)) in (1..).zip(ranked) {

@@ -92,6 +92,8 @@ impl Gaps {
         let mut sorted = self.0;
         sorted.sort_unstable();
         let [_, third_longest, second_longest, _] = sorted.map(|gap| Millis::new(gap.into()));
+        // With at least three gaps, ignore the longest as an outlier. Two gaps above the lookback show a slow
+        // stream.
         if third_longest > Millis::ZERO || second_longest > lookback {
             Some(second_longest)
         } else {
@@ -132,11 +134,14 @@ impl Stream {
     pub(super) fn advance(&mut self, times: impl Iterator<Item = UnixMillis>, lookback: Millis) -> Millis {
         let mut longest = Millis::ZERO;
         for time in times {
+            // `first` is zero until the stream has a sample.
             if self.first == UnixMillis::ZERO {
                 self.first = time;
             } else if time > self.newest {
                 let gap = time.since(self.newest);
                 longest = longest.max(gap);
+                // A sample can be early only against a real interval, not an outage or a gap with lost
+                // exports.
                 self.is_early = match self.gaps.iter().min() {
                     Some(interval) if interval <= lookback && !self.gaps.may_be_lost_exports(gap) => {
                         Some(gap.times(20) < interval.times(19)) // More than 5% before it was due.
@@ -150,8 +155,8 @@ impl Stream {
         longest
     }
 
-    /// Applies the window's end marker, if it has one. Prometheus also writes end markers when a scrape fails, which
-    /// does not show that the sender has exited.
+    /// Applies the window's end marker, if it has one. Prometheus also writes end markers when a scrape
+    /// fails, which does not show that the sender has exited. Also updates whether the stream is unreachable.
     pub(super) fn apply_end_marker(&mut self, marker: Option<UnixMillis>, window: &StreamWindow<'_>) {
         let ends = !self.has_ended && marker >= Some(self.newest);
         self.has_ended |= ends;
@@ -159,6 +164,7 @@ impl Stream {
         let may_be_scrape_failure = ends || (self.is_unreachable && self.has_ended);
         let scrapes_fail =
             may_be_scrape_failure && window.failed_scrape > Some(self.newest) && age <= SERIES_IDLE_TIMEOUT;
+        // A level that exports less than once per lookback is unreachable between its samples.
         let is_merely_slow = !self.is_live(window.closing)
             && self.may_be_slow_level(window.closing)
             && self.gaps.iter().any(|gap| !is_overdue(age, gap));
@@ -188,10 +194,11 @@ impl Stream {
     /// Returns the export interval, once the stream has been watched for long enough to have shown its longest gap.
     pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
         let closing = window.closing;
-        // A task that exports once more as it exits has one short gap, which is no interval.
+        // A task that exports once more as it exits has one short gap, which is no interval. So require all
+        // recent gaps, or a stream that is a lookback old and has exported for half of one.
         let outages = self.gaps.iter().filter(|gap| *gap > closing.lookback).fold(Millis::ZERO, Millis::plus);
-        let watched = self.newest.since(self.first.plus(outages));
-        let has_lasted = self.first <= closing.oldest_live() && watched.times(2) >= closing.lookback;
+        let exporting_time = self.newest.since(self.first.plus(outages));
+        let has_lasted = self.first <= closing.oldest_live() && exporting_time.times(2) >= closing.lookback;
         let is_established = self.gaps.iter().count() == RECENT_GAPS || has_lasted;
         if !is_established {
             return None;

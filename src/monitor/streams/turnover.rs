@@ -45,7 +45,8 @@ impl TurnoverFinder {
         }
     }
 
-    /// Sets the turnover of the summaries that have one. The samples of one export are at most `spread` apart.
+    /// Marks the series that may have been replaced in a deploy, and those that may have replaced them. The
+    /// samples of one export are at most `spread` apart.
     pub(super) fn mark(
         self,
         index: &SeriesIndex,
@@ -53,36 +54,40 @@ impl TurnoverFinder {
         summaries: &mut SeriesTable<SeriesSummary>,
     ) {
         let metric_of = |series| index.entry(series).map(|entry| (&entry.key.source, &entry.key.name));
-        let mut set = |series, turnover| {
+        let mut set_turnover = |series, turnover| {
             if let Some(SeriesSummary::Combined(combined)) = summaries.slot(series) {
                 combined.turnover = turnover;
             }
         };
-        let copies = self.gauges_of_several_releases(index);
-        let mut last_began = BTreeMap::new();
+        let release_copies = self.gauges_of_several_releases(index);
+        let mut latest_start_by_metric = BTreeMap::new();
         for (series, began) in &self.new {
-            let latest = last_began.entry(metric_of(*series)).or_insert(*began);
+            let latest = latest_start_by_metric.entry(metric_of(*series)).or_insert(*began);
             *latest = (*began).max(*latest);
         }
+
+        // A series that has been silent since another of its metric began may have been replaced.
         let mut silent_since = BTreeMap::new();
         for (series, newest) in self.certain {
-            if last_began.is_empty() {
+            if latest_start_by_metric.is_empty() {
                 break; // Without a new series, none can have been replaced.
             }
             let newest = newest.plus(spread);
-            if last_began.get(&metric_of(series)) > Some(&newest) {
-                set(series, Turnover::MayBeReplaced);
+            if latest_start_by_metric.get(&metric_of(series)) > Some(&newest) {
+                set_turnover(series, Turnover::MayBeReplaced);
                 let earliest = silent_since.entry(metric_of(series)).or_insert(newest);
                 *earliest = newest.min(*earliest);
             }
         }
+
+        // A new series is a possible replacement only if another fell silent before it began.
         for (series, began) in self.new {
             if silent_since.get(&metric_of(series)).is_some_and(|since| *since < began) {
-                set(series, Turnover::New);
+                set_turnover(series, Turnover::New);
             }
         }
-        for (series, turnover) in copies {
-            set(series, turnover);
+        for (series, turnover) in release_copies {
+            set_turnover(series, turnover);
         }
     }
 
@@ -101,6 +106,7 @@ impl TurnoverFinder {
                 groups.entry((&key.name, &key.attributes, &key.source, other_attributes)).or_default();
             releases.insert(&key.resource, *series);
         }
+        // Marking the releases as replacing each other turns their sum into a range.
         let marks =
             [Turnover::MayBeReplaced, Turnover::New].into_iter().chain(repeat(Turnover::FurtherRelease));
         let shared = groups.into_values().filter(|releases| releases.len() > 1);

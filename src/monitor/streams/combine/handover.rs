@@ -8,31 +8,36 @@ use std::collections::BTreeSet;
 use super::{Closing, Freshness, Part, StreamValue, is_overdue};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// Returns the positions of the parts whose rate another one already stands for. Of the counters that seem to have
-/// ended, each new worker replaces the one that did so nearest to its start.
+/// Returns the indexes of the parts whose rate must not count. Each new worker is paired with the counter
+/// that seems to have ended nearest to its start, and only one rate of the pair counts.
 pub(super) fn duplicate_rates(
     parts: &[Part<'_>],
     recent_times: &[UnixMillis],
     closing: &Closing<'_>,
 ) -> BTreeSet<usize> {
     let mut duplicates = BTreeSet::new();
+    // A rate can count twice only if an ended counter's value is still carried.
     if !parts.iter().any(|part| part.freshness == Freshness::Carried && part.seems_ended(closing)) {
         return duplicates;
     }
-    // An expired counter has no part, but keeps its successor from replacing another one.
+    // An expired counter has no part, so it gets an index beyond `parts`. Pairing it keeps its successor from
+    // replacing another counter.
     let expired = recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
     let mut ended = BTreeSet::from_iter(expired.zip(parts.len()..));
-    let mut new = BTreeSet::new();
-    let fastest = parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
+    let mut new_workers = BTreeSet::new();
+    let shortest_interval = parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
     for (index, part) in parts.iter().enumerate() {
         if part.seems_ended(closing) {
             ended.insert((part.stream.newest, index));
-        } else if let Some(start) = fastest.and_then(|interval| part.recent_start(interval, closing)) {
-            new.insert((start, index));
+        } else if let Some(start) =
+            shortest_interval.and_then(|interval| part.recent_start(interval, closing))
+        {
+            new_workers.insert((start, index));
         }
     }
-    for (start, successor) in new {
+    for (start, successor) in new_workers {
         let stream = parts[successor].stream;
+        // The predecessor ended before the worker's start, or between that and its first export.
         let before = ended.range(..(start, 0)).next_back();
         let after = ended.range((start, 0)..(stream.first, 0)).next();
         let nearest =
@@ -40,7 +45,8 @@ pub(super) fn duplicate_rates(
         let Some(&(at, predecessor)) = nearest else { continue };
         ended.remove(&(at, predecessor));
         if let Some(old) = parts.get(predecessor).filter(|old| old.freshness == Freshness::Carried) {
-            // A first export includes the time before the worker was ready.
+            // A first export includes the time before the worker was ready, so the higher rate counts until
+            // the second export.
             let is_starting = stream.first == stream.newest && parts[successor].rate() < old.rate();
             duplicates.insert(if is_starting { successor } else { predecessor });
         }
