@@ -195,6 +195,7 @@ async fn handle_heartbeat(
         ),
         Ok(heartbeat) => {
             let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, extensions.get()).as_millis();
+            // The relay passes these warnings on to its clients. It gets only those of its own sources.
             let mut over_quota = endpoint.monitor.counters().sources_over_quota().as_ref().clone();
             let is_permitted =
                 |source: &SourceId| extensions.get().is_none_or(|AllowedSources(own)| own.contains(source));
@@ -306,6 +307,7 @@ impl IngestEndpoint {
         }
     }
 
+    /// Reads, decodes and authorizes a request's body, and passes its points or lineage events on.
     async fn handle_request(
         &self,
         protocol: IngestProtocol,
@@ -318,6 +320,7 @@ impl IngestEndpoint {
         let form = protocol.body_format(content_type(headers));
         let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
         let tenant = extensions.get();
+        // Read the body even if its type is unsupported, or the client would see a connection error.
         let read = reading::read(body, Some(&self.body_memory.quota_for(tenant))).await;
         let form = match &form {
             Ok(form) => *form,
@@ -352,12 +355,15 @@ impl IngestEndpoint {
         if form == BodyFormat::Lineage {
             return self.ingest_events(batch, client, tenant);
         }
+        // A refused point whose source is unknown may belong to any of this client's sources.
         if batch.has_unattributed_loss() {
             self.monitor.record_unread_request(client, tenant, LossCause::InvalidPoint, self.monitor.now());
         }
         self.ingest_batch(batch, form, tenant, logged).await
     }
 
+    /// Queues a batch for the monitor, and waits briefly for the result. `logged` is the original request,
+    /// for the telemetry log.
     async fn ingest_batch(
         &self,
         batch: Batch,
@@ -367,16 +373,17 @@ impl IngestEndpoint {
     ) -> IngestResponse {
         let as_decoded = IngestOutcome::from_decoded_batch(&batch);
         let over_quota = batch.filter_quota_losses(&self.monitor.counters().sources_over_quota());
-        let Ok(counted) = self.monitor.enqueue_request(batch, tenant, Some(logged)) else {
+        let Ok(reply) = self.monitor.enqueue_request(batch, tenant, Some(logged)) else {
             return IngestResponse::Overloaded(form);
         };
-        match tokio::time::timeout(self.result_timeout, counted).await {
+        match tokio::time::timeout(self.result_timeout, reply).await {
             Ok(Ok(ingested)) => IngestResponse::Accepted(
                 form,
                 IngestProgress::Counted(IngestOutcome { over_quota, ..ingested }),
             ),
             // The monitor task stopped before it processed the batch.
             Ok(Err(_)) => IngestResponse::Overloaded(form),
+            // The monitor is busy. The batch stays queued, and the response lists only decoding errors.
             Err(_) => IngestResponse::Accepted(
                 form,
                 IngestProgress::Queued(IngestOutcome { over_quota, ..as_decoded }),
@@ -384,6 +391,7 @@ impl IngestEndpoint {
         }
     }
 
+    /// Passes a batch's lineage events to the analysis, and its rejections to the monitor's counters.
     fn ingest_events(
         &self,
         mut batch: Batch,
@@ -424,6 +432,7 @@ impl IngestEndpoint {
     ) -> IngestResponse {
         let now = self.monitor.now();
         if form == BodyFormat::Lineage {
+            // From rules 3 on, a direct client's events are lost. Otherwise a relay may still deliver them.
             if self.is_lineage_event_loss(IngestProtocol::Lineage, client, tenant) {
                 self.monitor.lineage.record_unreadable_request(now);
             } else if lineage::may_hold_events(IngestProtocol::Lineage, tenant) {
@@ -432,6 +441,8 @@ impl IngestEndpoint {
             return IngestResponse::Overloaded(form);
         }
         let oldest_sample = now.minus(UNREAD_SAMPLE_AGE);
+        // Mark the token's sources if it lists any. Otherwise rules 1 can only mark all sources, and later
+        // rules mark those that this client has sent before.
         let token_names_sources = tenant.is_some() && !client.is_relay();
         if token_names_sources || !self.monitor.rules().reports_name_missed_sources() {
             self.monitor.record_missed_samples(tenant, oldest_sample, now);
@@ -468,6 +479,7 @@ impl IngestEndpoint {
             && self.monitor.rules().joins_lineage_names_and_runs()
     }
 
+    /// Counts a response by its outcome, and logs a rate-limited warning if the request was rejected.
     fn record_response(&self, answer: &IngestResponse) {
         let counter = match answer {
             // The monitor logs the invalid event together with the other rejected events.

@@ -72,6 +72,7 @@ pub(crate) fn decode(
     let events = quorate_lineage::decode_with_version(&plain, lineage_rules_version(rules))
         .map_err(|error| malformed_body_error(&error))?;
     let mut batch = Batch::default();
+    // A request that consists of one invalid event gets an error response.
     if let [Err(rejection)] = &events[..] {
         batch.invalid_event = Some(rejection.cause.to_string());
     }
@@ -87,6 +88,7 @@ pub(crate) fn decode(
                     RejectionCause::TooMuchSql => RefusalReason::TooManyPoints,
                 };
                 batch.refuse(Some(&lineage_source_id()), reason, 1, || format!("event {number}: {cause}"));
+                // The placeholder marks the data sets that may lack an event.
                 batch.events.extend(placeholder.map(|event| *event));
             }
         }
@@ -193,6 +195,7 @@ impl SharedLineageState {
         lock(&self.hazards).iter().cloned().collect()
     }
 
+    /// Keeps a hazard for the API, without its timeline if its description of `text_bytes` bytes is too long.
     fn remember_hazard(&self, mut hazard: Hazard, text_bytes: usize) {
         if text_bytes > MAX_HAZARD_BYTES {
             hazard.runs = Vec::new();
@@ -214,13 +217,15 @@ impl SharedLineageState {
         }
         let (saved, mut analysis, mut arrivals): (IngestStateAtSave, AnalysisState, IncomingEvents) =
             BorshDeserialize::deserialize(&mut state).ok()?;
-        // State that was saved under rules version 2 ends here.
+        // Only state that was saved under rules 3 or later continues with the history and the seen events.
         let appendix = if state.is_empty() { None } else { Some(borsh::from_slice(state).ok()?) };
         let (history, seen) = appendix.unzip();
         analysis.tracker.restore_history(history);
         arrivals.inbox.restore_seen_events(seen.unwrap_or_default());
         match saved {
+            // After a crash, events that were acknowledged since the save are lost for good.
             IngestStateAtSave::Running => analysis.tracker.record_missed_events(now),
+            // After a clean stop, a relay may still deliver the events of the downtime.
             IngestStateAtSave::Stopped => arrivals.last_unavailable_at = Some(now),
         }
         Some(Self {
@@ -275,6 +280,7 @@ impl SharedLineageState {
         // Add the newest events first, because a run's on-time end event accounts for its older events.
         batch.events.sort_by_key(|event| Reverse(event.timestamp()));
         for event in std::mem::take(&mut batch.events) {
+            // From rules 3 on, the response names the data sets that a late or future event affects.
             if lineage_rules_version(rules) >= RulesVersion::Three && inbox.check_time(&event, now).is_some()
             {
                 losses.add(&event);
@@ -313,7 +319,7 @@ impl SharedLineageState {
         origins: &SharedOrigins,
     ) -> bool {
         if window < monitor.oldest_open_window() {
-            return false;
+            return false; // The window is already closed.
         }
         let start = window.start(monitor.window_length());
         let close = window.end_time(monitor.window_length());
@@ -327,10 +333,12 @@ impl SharedLineageState {
         );
         drop(arrivals);
         let mut measured = analysis.tracker.advance(events, close.minus(PROCESSING_DELAY));
+        // A replica that has never received lineage reports no gauges.
         if !analysis.tracker.has_events() {
             return false;
         }
         lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
+        // From rules 3 on, a selector may name a data set by any of its alternate names.
         let has_rules_3 = lineage_rules_version(monitor.rules()) >= RulesVersion::Three;
         if has_rules_3 && let Some(selection) = monitor.selection(window) {
             let selected_datasets = selection
@@ -371,7 +379,8 @@ impl SharedLineageState {
 
 impl AnalysisState {
     /// Notifies the hazard tracker of periods in which lineage events were lost. Returns whether more events
-    /// for the closing window may still be in flight.
+    /// for the closing window may still be in flight. `delivered` is the period that relays have confirmed,
+    /// or `None` if events arrive without a relay.
     fn record_lost_events(
         &mut self,
         last_unavailable_at: &mut Option<UnixMillis>,
@@ -385,6 +394,7 @@ impl AnalysisState {
             }
             return last_unavailable_at.is_some();
         };
+        // Relays retry, so only a gap between two confirmed periods is a loss.
         *last_unavailable_at = None;
         if self.delivered_until.is_some_and(|before| before < since) {
             self.tracker.record_missed_events(since);
@@ -412,6 +422,7 @@ impl AnalysisState {
         self.unknown = unknown;
     }
 
+    /// Logs the flaws that the previous window did not have, and any change in whether events may be missing.
     fn log_changes(&mut self, flaws: Flaws, is_partial: bool) {
         for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
             tracing::warn!(target: LOG_TARGET, %flawed, "lineage events are incomplete or inconsistent");

@@ -80,6 +80,7 @@ impl SharedOrigins {
         let path = directory.join(ORIGINS_FILE_NAME);
         let mut has_failed = false;
         loop {
+            // A failed write is retried without waiting for another change.
             if !has_failed {
                 self.0.changed.notified().await;
             }
@@ -87,6 +88,7 @@ impl SharedOrigins {
             let target = path.clone();
             let written = tokio::task::spawn_blocking(move || replace_private_file(&target, &bytes)).await;
             let error = written.map_err(io::Error::other).flatten().err();
+            // Warn only about the first failure in a row.
             if !has_failed && let Some(error) = &error {
                 tracing::warn!(
                     target: LOG_TARGET,

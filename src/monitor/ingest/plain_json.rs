@@ -65,6 +65,7 @@ pub(crate) fn check_content_type(content_type: Option<&str>) -> Result<(), Decod
 pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::from_header(content_encoding)?, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED_BODY_DESCRIPTION, why };
+    // Bound the memory before parsing. Every object member has a colon.
     if plain.iter().filter(|byte| **byte == b':').count() > MAX_COLONS_PER_BODY {
         return Err(malformed(format!(
             "it has more than {MAX_COLONS_PER_BODY} object members; split it into smaller requests"
@@ -73,7 +74,8 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
     let text = String::from_utf8_lossy(&plain);
     let StrictJsonObject(request) = serde_json::from_str::<StrictJsonObject<SampleBatch>>(&text)
         .map_err(|error| malformed(describe_json_error(&error)))?;
-    let mut assembler = BatchAssembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
+    let had_invalid_utf8 = matches!(text, Cow::Owned(_));
+    let mut assembler = BatchAssembler::for_text(text.len(), had_invalid_utf8);
     request.add_to_batch(&mut assembler);
     Ok(assembler.finish())
 }

@@ -151,6 +151,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
     let mut reader: Box<dyn BufRead + '_> = match first {
         None => return Err(refused("the file is empty")),
         Some(GZIP_MAGIC_BYTE) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
+        // The recording has already been decompressed.
         Some(b'{') => Box::new(packed),
         // The user probably passed the wrong file, so list the accepted inputs.
         Some(_) => return Err(refused("it is neither a packed recording nor a directory with index.jsonl")),

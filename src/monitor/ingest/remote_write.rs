@@ -224,7 +224,10 @@ struct WriteRequestReader<'r, 'a> {
 }
 
 impl<'a> WriteRequestReader<'_, 'a> {
+    /// Reads a `WriteRequest`. A body that has fields, but neither series nor metadata, is refused as another
+    /// message.
     fn read_request(&mut self, mut message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
+        // Read the metadata first, because it may follow the samples whose type it declares.
         if self.context.rules.reads_prometheus_metadata() {
             for_each_message(message, METADATA_FIELD, |metadata, byte| self.read_metadata(metadata, byte))?;
         }
@@ -272,6 +275,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
         Ok(())
     }
 
+    /// Reads a `TimeSeries`, and adds its samples as a gauge or counter. They are also added to each classic
+    /// histogram that policies read and that the series is a part of.
     fn read_series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context)?;
@@ -288,7 +293,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
         })
     }
 
-    /// Returns whether a series is a counter (REMOTE-3, REMOTE-5, REMOTE-7).
+    /// Returns whether a series is a counter. Its type label decides first, then metadata, the policies and
+    /// its name (REMOTE-3, REMOTE-5, REMOTE-7).
     fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
         let DecodeContext { rules, hints, .. } = self.context;
         if !rules.policies_decide_metric_types() {
@@ -301,7 +307,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
             Some("gauge" | "gaugehistogram") => false,
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
             Some("histogram" | "summary") => has_counter_suffix(name),
-            // A summary's quantiles have the name under which its count is read.
+            // Under rules 4, a policy that reads a counter overrides metadata, which names no job. A
+            // summary's quantiles stay gauges, although they have the name under which its count is read.
             Some(_) | None if by_policies == Some(true) && rules.counters_override_metadata() => {
                 self.labels.value(QUANTILE_ATTRIBUTE).is_none()
             }
@@ -319,6 +326,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
 
     /// Makes the job the current resource, and returns the sender of the current series (REMOTE-9).
     fn begin_sender(&mut self, job: Option<&'a str>) -> SenderId {
+        // Consecutive series usually have the same job and instance, so both results are reused.
         if self.source != Some(job) {
             self.into.begin_attributes();
             if let Some(job) = job {
@@ -328,6 +336,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
             self.source = Some(job);
             self.sender = None;
         }
+        // Rules 1 to 3 do not distinguish senders.
         if !self.context.rules.tracks_senders() {
             return SenderId::default();
         }
@@ -352,6 +361,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         }
     }
 
+    /// Adds the samples of the current series as a gauge or a counter.
     fn read_number_series(
         &mut self,
         sender: SenderId,
@@ -361,6 +371,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         self.begin_series(name, None);
         let type_label = self.labels.value(TYPE_LABEL);
         let shape = if self.is_counter(job, name, type_label) {
+            // If metadata declares a gauge that policies read as a counter, a fall must not count as a reset.
             let may_be_gauge = self.context.rules.counters_override_metadata()
                 && type_label != Some("counter")
                 && !self.is_counter_by_metadata(name, true);
@@ -374,9 +385,10 @@ impl<'a> WriteRequestReader<'_, 'a> {
             if self.context.rules.tracks_senders() {
                 // REMOTE-9: only `up` shows whether the sender's scrape succeeded.
                 let role = if name == SCRAPE_METRIC {
+                    let is_one_process = false; // These are hashes of labels, not senders.
                     PointRole::Scraped {
-                        labels: SenderId::new(&self.labels.attributes, false),
-                        server: SenderId::new(self.labels.server, false),
+                        labels: SenderId::new(&self.labels.attributes, is_one_process),
+                        server: SenderId::new(self.labels.server, is_one_process),
                     }
                 } else {
                     PointRole::Alone
@@ -410,6 +422,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
                 self.into.set_context(PointContext::new(sender, role));
                 self.into.add_histogram_part(head, value);
             } else {
+                // The bucket has no valid `le` label.
                 self.into.refuse(RefusalReason::BadBuckets, 1);
             }
             Ok(())
@@ -417,6 +430,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
     }
 }
 
+/// Reads a `Sample` message. `byte` is its offset in the body, for errors.
 fn read_sample(
     mut sample: PositionedMessage<'_>,
     byte: usize,

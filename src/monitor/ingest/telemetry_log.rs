@@ -79,7 +79,8 @@ impl TelemetryLog {
         Self { commands, queued_bytes, next: Arc::default() }
     }
 
-    /// Queues an event of a monitor with this window length and lookback.
+    /// Queues an event of a monitor with this window length and lookback. If the queue is full, the record is
+    /// dropped, and a replay detects the gap in the numbers.
     pub(crate) fn append(&self, event: Event, body: Bytes, at: UnixMillis, window: Millis, lookback: Millis) {
         let record = Record { number: self.next.fetch_add(1, Relaxed), at, window, event };
         let bytes = body.len();
@@ -90,7 +91,8 @@ impl TelemetryLog {
         }
     }
 
-    /// Waits until all queued records are in the files, and returns those.
+    /// Waits until all queued records are written, and returns the log's files, oldest first. Returns no
+    /// files if the writer is overloaded, has stopped or times out.
     pub async fn flush(&self) -> Vec<PathBuf> {
         let (reply, files) = oneshot::channel();
         if self.commands.try_send(Command::List(reply)).is_err() {

@@ -53,7 +53,8 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
     let started_at = times.min().unwrap_or_default().minus(MAX_START_LEAD_TIME);
     let mut monitor = monitor_with_unbounded_window(started_at);
-    let mut rising = monitor_with_unbounded_window(started_at);
+    // A second monitor treats the non-monotonic sums as counters, to compute `rises`.
+    let mut sums_monitor = monitor_with_unbounded_window(started_at);
     let mut accepted = 0;
     let mut rejected = RefusalCounts::new();
     for batch in &batches {
@@ -62,16 +63,17 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
         for (reason, points) in ingested.rejected {
             *rejected.entry(reason).or_default() += points;
         }
-        rising.ingest(&sums_as_counters(batch), UnixMillis::ZERO);
+        sums_monitor.ingest(&sums_as_counters(batch), UnixMillis::ZERO);
     }
-    let rises = close_only_window(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
-        SeriesSummary::Increase { increase, .. } => Some((key, increase)),
-        SeriesSummary::Level { .. }
-        | SeriesSummary::Distribution { .. }
-        | SeriesSummary::Awaited(_)
-        | SeriesSummary::Combined(_)
-        | SeriesSummary::Incomplete(_) => None,
-    });
+    let rises =
+        close_only_window(&mut sums_monitor).into_iter().filter_map(|((key, _), summary)| match summary {
+            SeriesSummary::Increase { increase, .. } => Some((key, increase)),
+            SeriesSummary::Level { .. }
+            | SeriesSummary::Distribution { .. }
+            | SeriesSummary::Awaited(_)
+            | SeriesSummary::Combined(_)
+            | SeriesSummary::Incomplete(_) => None,
+        });
     let rises = rises.collect();
     RecordingTotals { series: close_only_window(&mut monitor), rises, accepted, rejected, refused_requests }
 }

@@ -96,6 +96,13 @@ pub(crate) struct Quantile {
     pub(crate) value: f64,
 }
 
+/// Whether a point starts a data point, or is a further part of the previous one, such as a quantile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PointPart {
+    First,
+    Continuation,
+}
+
 /// A builder for a [`Batch`].
 ///
 /// For each resource, add its attributes and call [`Self::end_resource`]. For each of its metrics, call
@@ -206,6 +213,8 @@ impl<'a> BatchAssembler<'a> {
         self.resource = self.encode_resource();
     }
 
+    /// Encodes the current resource's source name and its remaining attributes, and returns both. Also sets
+    /// the source and the sender of the points that follow.
     fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), RefusalReason> {
         self.sort_attributes()?;
         let service = match self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME_ATTRIBUTE) {
@@ -213,6 +222,7 @@ impl<'a> BatchAssembler<'a> {
             None => DEFAULT_SERVICE_NAME,
         };
         let Ok(source) = SourceId::new(service) else {
+            // Keep the name for the error message.
             self.invalid_source_name = service.chars().take(MAX_QUOTED_CHARACTERS).collect();
             return Err(RefusalReason::BadSource);
         };
@@ -220,22 +230,26 @@ impl<'a> BatchAssembler<'a> {
         if self.has_invalid_attribute {
             return Err(RefusalReason::BadAttribute);
         }
-        let mut source = Vec::new();
-        push_text(&mut source, service);
-        let mut all_attributes = Vec::new();
-        self.encode_attributes(&mut all_attributes);
+        let mut encoded_source = Vec::new();
+        push_text(&mut encoded_source, service);
+
+        // All attributes identify the sender, including those of its process.
+        let mut sender_attributes = Vec::new();
+        self.encode_attributes(&mut sender_attributes);
         let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
         self.batch.set_context(PointContext::new(
-            SenderId::new(&all_attributes, is_one_process),
+            SenderId::new(&sender_attributes, is_one_process),
             PointRole::Exported,
         ));
+
+        // The series omits process attributes, or each new process would create new series.
         self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
         if resource.len() > MAX_IDENTITY_BYTES {
             Err(RefusalReason::IdentityTooLarge)
         } else {
-            Ok((source, resource))
+            Ok((encoded_source, resource))
         }
     }
 
@@ -284,10 +298,12 @@ impl<'a> BatchAssembler<'a> {
 
     /// Counts `points` points of the current metric as rejected for `reason`.
     pub(crate) fn refuse(&mut self, reason: RefusalReason, points: u64) {
-        self.record_refusal(reason, points, false);
+        let is_not_finite = false;
+        self.record_refusal(reason, points, is_not_finite);
     }
 
-    /// `is_not_finite` states that `self.identity` is the series of a point whose only fault is its value.
+    /// Counts refused points of the current metric. If `is_not_finite`, the point's only fault is its value,
+    /// and the loss affects just the series in `self.identity`.
     fn record_refusal(&mut self, reason: RefusalReason, points: u64, is_not_finite: bool) {
         let text = || {
             let metric: String =
@@ -315,6 +331,7 @@ impl<'a> BatchAssembler<'a> {
                 | (MetricKind::Sum, Some(Temporality::Cumulative | Temporality::Restarting)) => {
                     Ok(SampleValue::Level(value))
                 }
+                // Deltas of an up-down counter do not give its absolute value.
                 (MetricKind::Sum, Some(Temporality::Delta)) => Err(RefusalReason::ChangeOfLevel),
                 (_, None) => Err(RefusalReason::NoTemporality),
                 (_, Some(_)) if value < Quantity::ZERO => Err(RefusalReason::Negative),
@@ -334,7 +351,7 @@ impl<'a> BatchAssembler<'a> {
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
             Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution_amount(count, sum)? }))
         };
-        let added = self.try_add_point(shape.kind, head, measure, false);
+        let added = self.try_add_point(shape.kind, head, measure, PointPart::First);
         let bounds = self.bounds.take();
         if let Err(reason) = added {
             self.refuse(reason, 1);
@@ -359,6 +376,7 @@ impl<'a> BatchAssembler<'a> {
             Ok(levels) => levels,
             Err(reason) => return self.refuse(reason, 1),
         };
+        // A summary is accepted or refused as a whole.
         let savepoint = self.batch.savepoint();
         let added = self.try_add_summary(head, levels, || {
             Ok(SampleValue::Growth(Temporality::Cumulative, distribution_amount(count, Some(sum))?))
@@ -369,39 +387,45 @@ impl<'a> BatchAssembler<'a> {
         }
     }
 
+    /// Adds a summary's count and sum, and then a gauge for each quantile in `levels`.
     fn try_add_summary(
         &mut self,
         head: PointHeader,
         levels: Vec<(String, SampleValue)>,
         growth: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) -> Result<(), RefusalReason> {
-        self.try_add_point(MetricKind::Summary, head, growth, false)?;
+        self.try_add_point(MetricKind::Summary, head, growth, PointPart::First)?;
         for (quantile, measure) in levels {
+            // Replace the previous quantile's attribute.
             self.attributes.retain(|(key, _)| *key != QUANTILE_ATTRIBUTE);
             self.add_attribute(QUANTILE_ATTRIBUTE, &DecodedAttribute::Text(&quantile));
-            self.try_add_point(MetricKind::Gauge, head, || Ok(measure), true)?;
+            self.try_add_point(MetricKind::Gauge, head, || Ok(measure), PointPart::Continuation)?;
         }
         Ok(())
     }
 
+    /// Adds a point, or counts it as refused.
     fn add_point(
         &mut self,
         kind: MetricKind,
         head: PointHeader,
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) {
-        if let Err(reason) = self.try_add_point(kind, head, measure, false) {
+        if let Err(reason) = self.try_add_point(kind, head, measure, PointPart::First) {
+            // A value that is not finite affects only its own series, if that is valid.
             let is_not_finite = reason == RefusalReason::NotFinite && self.encode_identity().is_ok();
             self.record_refusal(reason, 1, is_not_finite);
         }
     }
 
+    /// Validates a point and adds it with the current metric and attributes. `measure` computes its value,
+    /// and is not called for an end marker, which has none.
     fn try_add_point(
         &mut self,
         kind: MetricKind,
         head: PointHeader,
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
-        continues: bool,
+        part: PointPart,
     ) -> Result<(), RefusalReason> {
         if self.batch.is_full() {
             return Err(RefusalReason::TooManyPoints);
@@ -417,6 +441,7 @@ impl<'a> BatchAssembler<'a> {
         let ended = head.flags & NO_RECORDED_VALUE_FLAG != 0;
         let measure = if ended { SampleValue::Ended } else { measure()? };
         self.encode_identity()?;
+        let continues = part == PointPart::Continuation;
         self.batch.push_encoded(&self.identity, MetricSample { kind, start, time, measure }, continues);
         Ok(())
     }
@@ -429,6 +454,7 @@ impl<'a> BatchAssembler<'a> {
         if self.has_invalid_attribute {
             return Err(RefusalReason::BadAttribute);
         }
+        // Take the buffer out to reuse it while `self` is borrowed.
         let mut identity = std::mem::take(&mut self.identity);
         identity.clear();
         let (source, resource) = self.resource.as_ref().map_err(|reason| *reason)?;
@@ -478,6 +504,7 @@ fn distribution_amount(count: u64, sum: Option<f64>) -> Result<Amount, RefusalRe
     }
     let sum = match sum {
         Some(sum) => to_quantity(sum)?,
+        // An empty distribution may omit its sum.
         None if count == 0 => Quantity::ZERO,
         None => return Err(RefusalReason::NoSum),
     };

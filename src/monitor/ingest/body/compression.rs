@@ -89,6 +89,7 @@ const fn too_large_error(most: usize) -> DecodeError {
 }
 
 fn gunzip(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
+    // Reading one byte beyond the limit shows whether the body exceeds it.
     let mut plain = Vec::with_capacity((body.len() * 4).min(most));
     MultiGzDecoder::new(body)
         .take(most as u64 + 1)
@@ -118,10 +119,11 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
                 return Err(refused("there is trailing data after the end of the stream".to_owned()));
             }
             Status::Ok | Status::BufError => {
-                let moved = before != (stream.total_in(), stream.total_out());
+                let made_progress = before != (stream.total_in(), stream.total_out());
+                // The stream has not ended, so either the output buffer is full or the input has run out.
                 if plain.len() == plain.capacity() {
                     plain.reserve(plain.capacity());
-                } else if !moved || stream.total_in() == body.len() as u64 {
+                } else if !made_progress || stream.total_in() == body.len() as u64 {
                     return Err(refused("the stream is truncated".to_owned()));
                 }
             }

@@ -96,6 +96,7 @@ impl<'a> Field<'a> {
             WireValue::Bytes(bytes) => {
                 let mut packed = FieldReader(bytes);
                 while !packed.unread().is_empty() {
+                    // Values beyond the limit are still read, to detect a malformed field.
                     let number = packed.read_varint()?;
                     if into.len() < most {
                         into.push(number);
@@ -175,6 +176,7 @@ impl<'a> FieldReader<'a> {
     #[inline(never)]
     fn read_multibyte_varint(&mut self) -> Result<u64, ProtobufError> {
         let mut number = 0;
+        // A varint has up to ten bytes of seven bits each. The high bit is set in all but the last.
         for (index, byte) in self.0.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
             // Nine bytes hold 63 bits, so the tenth may add only one more.

@@ -142,6 +142,8 @@ impl DecoderPool {
         Ok(batch)
     }
 
+    /// Decodes a body in the queue for small bodies if it fits there, and otherwise in the one for large
+    /// bodies.
     async fn decode_in_queue(
         &self,
         encoded: EncodedBody,

@@ -56,6 +56,8 @@ pub(crate) async fn drain(body: Body) {
     let _ = read(body, Some(&memory_budget(0).quota_for(None))).await;
 }
 
+/// Buffers a body, and returns it with the permits for its memory. After a refusal, it keeps draining the
+/// body, so that the client receives the response instead of a connection error.
 async fn read_to_end(
     mut body: Body,
     budget: Option<&TenantQuota>,
@@ -65,7 +67,7 @@ async fn read_to_end(
     let mut refusal = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| BodyReadError::Broken(error.to_string()))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let Ok(data) = frame.into_data() else { continue }; // Trailers are ignored.
         bytes_read = bytes_read.saturating_add(data.len());
         if refusal.is_none() {
             refusal = buffer.add(&data).err();
@@ -91,6 +93,7 @@ struct BodyBuffer<'a> {
 }
 
 impl BodyBuffer<'_> {
+    /// Appends `data`, and acquires the permits that the larger buffer needs.
     fn add(&mut self, data: &[u8]) -> Result<(), BodyReadError> {
         let size = self.bytes.len() + data.len();
         if size > MAX_BODY_BYTES {

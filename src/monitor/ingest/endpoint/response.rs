@@ -58,8 +58,8 @@ impl IngestProgress {
 pub fn success_response(form: BodyFormat, reported: &IngestProgress) -> Response {
     match (form, reported) {
         (BodyFormat::Otlp(format), _) => otlp_success_response(format, reported.outcome()),
-        // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
-        // point was accepted.
+        // Prometheus logs only error responses, so a body with nothing but invalid names gets one. It then
+        // drops the body, which loses nothing, because no point was accepted.
         (BodyFormat::RemoteWrite, _) => match reported.outcome().describe_refused_points() {
             Some(why) if reported.outcome().has_only_naming_errors() => {
                 error_response(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))

@@ -84,7 +84,8 @@ pub fn decode_with_limit(
     match format {
         OtlpFormat::Protobuf => {
             let mut assembler = BatchAssembler::for_body_size(plain.len());
-            match protobuf::read_request(&plain, &mut assembler) {
+            let is_metrics_request = protobuf::read_request(&plain, &mut assembler);
+            match is_metrics_request {
                 Ok(true) => finish_batch(assembler, format, || unknown::find_in_protobuf(&plain)),
                 Ok(false) => match unknown::find_in_protobuf(&plain) {
                     Some(field) => Err(no_points_error(format, &field)),
@@ -96,7 +97,8 @@ pub fn decode_with_limit(
         OtlpFormat::Json => {
             let text = String::from_utf8_lossy(&plain);
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
-            let mut assembler = BatchAssembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
+            let had_invalid_utf8 = matches!(text, Cow::Owned(_));
+            let mut assembler = BatchAssembler::for_text(text.len(), had_invalid_utf8);
             request.add_to_batch(&mut assembler);
             finish_batch(assembler, format, || unknown::find_in_json(json::strip_bom(text.as_bytes())))
         }
@@ -118,6 +120,7 @@ fn finish_batch(
 ) -> Result<Batch, DecodeError> {
     let mut batch = assembler.finish();
     if batch.is_empty() && batch.refusal_counts().is_empty() {
+        // An empty request is valid, unless a misspelt field may have hidden its points.
         return match find_unknown() {
             Some(field) => Err(no_points_error(format, &field)),
             None => Ok(batch),

@@ -30,6 +30,7 @@ const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 /// 300 bytes once parsed. Lists count too, because an object may be written as a list of its fields.
 const MAX_OBJECTS: usize = 500_000;
 
+/// Parses an OTLP JSON request. An empty body, `null` and `{}` are valid requests without points.
 pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     let body = strip_bom(body);
     if body.is_empty() {
@@ -39,6 +40,7 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(serde_json::Error::custom("an object with resourceMetrics is expected, not a list"));
     }
+    // Bound the memory before parsing.
     if body.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() > MAX_OBJECTS {
         return Err(serde_json::Error::custom(format_args!(
             "it has more than {MAX_OBJECTS} objects and lists"
@@ -50,7 +52,7 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
             "the key must be spelled resourceMetrics in OTLP JSON, not resource_metrics",
         ));
     }
-    // A body with at least one key contains a quote.
+    // An object with only other keys is some other message. A body with any key contains a quote.
     if request.resource_metrics.is_none() && body.contains(&b'"') {
         let why = unknown::find_in_json(body).map(|field| format!("it has no data points, and {field}"));
         return Err(serde_json::Error::custom(why.as_deref().unwrap_or("it has no resourceMetrics")));
@@ -376,6 +378,7 @@ impl AnyValue {
         }
     }
 
+    /// Encodes the value as canonical JSON. Values nested deeper than `depth` become `null`.
     fn to_json(&self, depth: usize) -> String {
         let nested_value = |value: Option<&Self>| match (value, depth.checked_sub(1)) {
             (Some(value), Some(depth)) => value.to_json(depth),

@@ -47,6 +47,7 @@ pub(super) fn read_request<'a>(body: &'a [u8], into: &mut BatchAssembler<'a>) ->
     Ok(is_metrics_request)
 }
 
+/// Reads a `ResourceMetrics` message in two passes, because its resource may follow its metrics.
 fn read_resource_metrics<'a>(
     message: FieldReader<'a>,
     into: &mut BatchAssembler<'a>,
@@ -95,6 +96,7 @@ fn find_field(mut message: FieldReader<'_>, number: u32) -> Option<Field<'_>> {
     None
 }
 
+/// Reads a `Metric` message: first its name, unit and kind, and then its data points.
 fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     let mut name = "";
     let mut unit = "";
@@ -132,7 +134,7 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> R
                 let shape = MetricShape { kind: MetricKind::ExponentialHistogram, temporality };
                 read_exponential_histogram(point, shape, into)?;
             }
-            _ => read_summary(point, into)?,
+            _ => read_summary(point, into)?, // Only `SUMMARY_FIELD` remains.
         }
     }
     Ok(())
@@ -161,6 +163,7 @@ pub(super) const fn decode_temporality(number: u64) -> Option<Temporality> {
     }
 }
 
+/// Reads a `NumberDataPoint` message, and adds the point.
 fn read_number<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
@@ -184,6 +187,7 @@ fn read_number<'a>(
     Ok(())
 }
 
+/// Reads a `HistogramDataPoint` message, and adds the point.
 fn read_histogram<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
@@ -218,6 +222,7 @@ fn read_histogram<'a>(
     Ok(())
 }
 
+/// Reads an `ExponentialHistogramDataPoint` message, and adds the point.
 fn read_exponential_histogram<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
@@ -230,7 +235,7 @@ fn read_exponential_histogram<'a>(
     let mut min = None;
     let mut max = None;
     let mut scale = 0;
-    let mut zero = 0;
+    let mut zero_count = 0;
     let mut negative = ProtobufBucketRange::default();
     let mut positive = ProtobufBucketRange::default();
     while let Some(field) = point.next()? {
@@ -241,7 +246,7 @@ fn read_exponential_histogram<'a>(
             4 => count = field.as_fixed64()?,
             5 => sum = Some(field.as_double()?),
             6 => scale = decode_zigzag(field.as_varint()?),
-            7 => zero = field.as_fixed64()?,
+            7 => zero_count = field.as_fixed64()?,
             8 => positive.read(field.as_message()?)?,
             9 => negative.read(field.as_message()?)?,
             10 => head.flags = field.as_varint()?,
@@ -252,7 +257,7 @@ fn read_exponential_histogram<'a>(
     }
     let buckets = Buckets::from_exponential_counts(
         scale,
-        zero,
+        zero_count,
         negative.offset_and_counts(),
         positive.offset_and_counts(),
     );
@@ -277,6 +282,7 @@ impl ProtobufBucketRange {
         while let Some(field) = message.next()? {
             match field.number {
                 1 => self.offset = decode_zigzag(field.as_varint()?),
+                // One count beyond the limit is enough to refuse the point later.
                 2 => field.append_varints_to(&mut self.counts, MAX_BUCKETS_PER_DATA_POINT + 1)?,
                 _ => {}
             }
@@ -307,6 +313,7 @@ fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut BatchAssembler<'a>) -
             3 => head.time = field.as_fixed64()?,
             4 => count = field.as_fixed64()?,
             5 => sum = field.as_double()?,
+            // One quantile beyond the limit is enough to refuse the point later.
             6 if quantiles.len() <= MAX_QUANTILES => quantiles.push(read_quantile(field.as_message()?)?),
             7 => read_attribute(field.as_message()?, into)?,
             8 => head.flags = field.as_varint()?,
@@ -334,6 +341,8 @@ const fn empty_name_if_not_utf8<'a>(error: ProtobufError) -> Result<&'a str, Pro
     if matches!(error, ProtobufError::NotText(_)) { Ok("") } else { Err(error) }
 }
 
+/// Reads a `KeyValue` message, and adds the attribute. Invalid UTF-8 refuses only its point or resource, not
+/// the whole request.
 fn read_attribute<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     let read = read_key_value(message).and_then(|(key, value)| match value {
         Some(value) => Ok((key, read_value(value)?)),
@@ -368,6 +377,7 @@ fn read_value(value: FieldReader<'_>) -> Result<DecodedAttribute<'_>, ProtobufEr
         1 => DecodedAttribute::Text(field.as_str()?),
         2 => DecodedAttribute::Bool(field.as_varint()? != 0),
         3 => DecodedAttribute::Integer(field.as_varint()?.cast_signed()),
+        // Doubles, lists, maps and bytes are stored as JSON.
         _ => DecodedAttribute::Other(read_nested(field, nested::MAX_DEPTH)?),
     })
 }
@@ -376,6 +386,7 @@ fn read_value(value: FieldReader<'_>) -> Result<DecodedAttribute<'_>, ProtobufEr
 fn last_value(mut value: FieldReader<'_>) -> Result<Option<Field<'_>>, ProtobufError> {
     let mut last = None;
     while let Some(field) = value.next()? {
+        // These are the fields of the `value` oneof. Unknown fields are ignored.
         if (1..=7).contains(&field.number) {
             last = Some(field);
         }
@@ -393,6 +404,7 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
         },
         (None, _) | (_, None) => Ok(nested::JSON_NULL.to_owned()),
     };
+    // In `AnyValue`, 5 is a list, 6 is a map and 7 is bytes. A list or map has its elements in field 1.
     Ok(match field.number {
         1 => nested::encode_text(field.as_str()?),
         2 => (field.as_varint()? != 0).to_string(),

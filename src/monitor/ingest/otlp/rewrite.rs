@@ -83,6 +83,7 @@ fn rewrite_metric(metric: &mut Metric, map: &dyn Fn(u64) -> u64, rename: &Rename
     metric.name = (rename.metric)(&metric.name);
     let shift = |start: &mut u64, time: &mut u64| {
         for point in [start, time] {
+            // Zero means that the time is unknown.
             if *point != 0 {
                 *point = map(*point);
             }
@@ -138,7 +139,7 @@ fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename:
                                 rewrite_json_text(text, &|text| (rename.attribute)(&key, text));
                             }
                         }
-                        continue;
+                        continue; // Nested attribute values stay unchanged.
                     }
                     _ => {}
                 }

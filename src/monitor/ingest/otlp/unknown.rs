@@ -206,11 +206,13 @@ impl UnknownFieldSearch {
         self.found.map(|(_, field)| field)
     }
 
+    /// Searches a message and its nested messages for unknown fields, and records them.
     fn walk_protobuf(&mut self, mut fields: FieldReader<'_>, message: OtlpMessage) {
         // The decoder has accepted the body. An error in a message that the decoder skips only ends that
         // message.
         while let Ok(Some(field)) = fields.next() {
             match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
+                // A point's field numbers depend on its metric's kind, so points are not searched.
                 Some((_, _, Some(OtlpMessage::Point))) => {}
                 Some((key, _, Some(inner))) if self.path.len() < MAX_SEARCH_DEPTH => {
                     self.path.push(FieldPathStep::Key(key));

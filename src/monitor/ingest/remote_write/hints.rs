@@ -45,6 +45,7 @@ impl TypeHints {
         let ha_labels = genesis.governance.ha_labels.iter().cloned().collect();
         let mut hints = Self { ha_labels, ..Self::default() };
         for indicator in genesis.indicators() {
+            // REMOTE-8: the name may be that of a histogram or summary, which arrives as `_count` and `_sum`.
             if matches!(indicator.statistic, Statistic::Mean | Statistic::Increase)
                 && !has_counter_suffix(&indicator.selector.name)
                 && genesis.rules.joins_classic_histograms()
@@ -53,9 +54,9 @@ impl TypeHints {
             }
             match indicator.statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => {
-                    hints.add(&indicator.selector, false);
+                    hints.add_gauge(&indicator.selector);
                 }
-                Statistic::Increase => hints.add(&indicator.selector, true),
+                Statistic::Increase => hints.add_counter(&indicator.selector),
                 Statistic::P50 | Statistic::P90 | Statistic::P99
                     if genesis.rules.joins_classic_histograms() =>
                 {
@@ -67,14 +68,15 @@ impl TypeHints {
         }
         for policy in &genesis.policies {
             if let Condition::Conservation { outflow, stock, .. } = &policy.condition {
-                hints.add(outflow, true);
-                hints.add(stock, false);
+                hints.add_counter(outflow);
+                hints.add_gauge(stock);
             }
         }
         for selector in genesis.present_targets().flat_map(|(_, target)| &target.seen) {
-            hints.add(selector, false);
+            hints.add_gauge(selector);
         }
-        // Each series is looked up, so the gauges that are used as such are left out.
+        // Every incoming series is looked up here, so keep only the hints that can change its type: those
+        // that contradict the name, and under rules 4 the counters, which override metadata.
         hints.numbers.retain(|name, readers| {
             let contradicts_name =
                 readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other);
@@ -83,6 +85,15 @@ impl TypeHints {
         hints
     }
 
+    fn add_gauge(&mut self, selector: &Selector) {
+        self.add(selector, false);
+    }
+
+    fn add_counter(&mut self, selector: &Selector) {
+        self.add(selector, true);
+    }
+
+    /// Records whether a selector reads its metric as the type that the name suggests, or as the other type.
     fn add(&mut self, selector: &Selector, as_counter: bool) {
         let readers = self.numbers.entry(selector.name.clone()).or_default();
         let usage = match &selector.source {

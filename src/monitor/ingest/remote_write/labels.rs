@@ -43,6 +43,8 @@ impl<'a> SeriesLabels<'a> {
     ) -> Result<PositionedMessage<'a>, RemoteWriteError> {
         self.attributes.clear();
         *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
+        // Fast path: the leading labels in the usual short encoding. Each has four bytes of tags and lengths
+        // before its name, and two before its value.
         let encoded = series.fields.unread();
         let mut short = leading_short_labels(encoded);
         let rest = PositionedMessage { fields: FieldReader(&encoded[short.len()..]), ..series };
@@ -51,6 +53,8 @@ impl<'a> SeriesLabels<'a> {
             self.add(&short[4..name_end], &short[name_end + 2..end], context);
             short = &short[end..];
         }
+
+        // General path: all remaining labels.
         for_each_message(rest, LABELS_FIELD, |label, byte| {
             match read_label(label, byte)? {
                 Some((name, value)) => self.add(name, value, context),
@@ -58,6 +62,7 @@ impl<'a> SeriesLabels<'a> {
             }
             Ok(())
         })?;
+        // Strictly sorted names cannot repeat, so only unsorted ones are searched for duplicates.
         self.has_invalid_label |= self.is_unsorted && has_duplicate_label(series)?;
         Ok(rest)
     }
@@ -68,14 +73,18 @@ impl<'a> SeriesLabels<'a> {
         self.attributes.iter().rfind(|(label, _)| *label == name).map(|(_, value)| *value)
     }
 
+    /// Stores a label as the metric name, the job, the server or an attribute, and tracks whether labels are
+    /// sorted.
     #[inline]
     fn add(&mut self, name: &'a str, value: &'a str, context: &DecodeContext) {
         match name {
+            // REMOTE-2: as in Prometheus, an empty value means that the label is absent.
             _ if value.is_empty() => return,
             NAME_LABEL => self.name = value,
             JOB_LABEL => self.job = Some(value),
             // REMOTE-6: this is no attribute, so that both servers of a pair write to the same series.
             _ if context.is_ha_label(name) => self.server = value,
+            // One attribute beyond the limit is enough to refuse the series later.
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),
         }
@@ -129,6 +138,7 @@ fn read_label<'a>(
     Ok(Some((name, value)))
 }
 
+/// Returns whether two labels have the same name. Labels with an empty value count as absent.
 fn has_duplicate_label(series: PositionedMessage<'_>) -> Result<bool, RemoteWriteError> {
     let mut names = Vec::new();
     for_each_message(series, LABELS_FIELD, |label, byte| {

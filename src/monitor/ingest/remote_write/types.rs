@@ -45,6 +45,7 @@ impl DeclaredTypes {
         }
     }
 
+    /// Records a metric's declared type, replacing any earlier declaration.
     fn insert(&mut self, name: &str, is_counter: bool) {
         let (names, others) = if is_counter == has_counter_suffix(name) {
             (&mut self.confirmed, &mut self.exceptions)

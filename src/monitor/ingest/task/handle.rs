@@ -125,8 +125,9 @@ impl MonitorHandle {
         client: Option<&AllowedSources>,
         logged: Option<(LoggedRequest, Bytes)>,
     ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
-        let named = if client.is_none() { self.sole_named_source(&batch) } else { None };
-        let client = client.or(named.as_ref());
+        // A source that a policy names has its own queue quota, even without a token.
+        let named_source_tenant = if client.is_none() { self.sole_named_source(&batch) } else { None };
+        let client = client.or(named_source_tenant.as_ref());
         let body_bytes = logged.as_ref().map_or(0, |(_, body)| body.len());
         let memory_permits = (batch.memory_bytes() + body_bytes).div_ceil(BYTES_PER_PERMIT);
         let permit = self.batches.quota_for(client).try_acquire(1);
@@ -135,6 +136,7 @@ impl MonitorHandle {
             (Some(permit), Some(memory), Ok(slot)) => (permit, memory, slot),
             (_, _, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
             (_, _, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
+                // The tenant's quota or the queue is full. Record the loss, so that reports declare it.
                 self.counters.overloaded.fetch_add(1, Relaxed);
                 self.dropped.add_batch(&batch, client, self.now());
                 return Err(IngestError::Overloaded);
@@ -173,6 +175,7 @@ impl MonitorHandle {
     pub fn set_sources_from_genesis(&self, genesis: &Genesis) {
         self.lookback.send_replace(genesis.parameters.longest_hold);
         let before = self.type_hints.send_replace(Arc::new(TypeHints::from_genesis(genesis)));
+        // These labels are dropped from series keys, so changing them renames series.
         if !before.ha_labels.iter().eq(&genesis.governance.ha_labels) {
             self.renamed.send_replace(());
         }
@@ -239,6 +242,7 @@ impl MonitorHandle {
         let named = self.named_sources.borrow();
         let now = self.now();
         self.origins.with_locked_origins(|origins| {
+            // A token already lists its sources, so only the route needs to be recorded.
             let record = if tenant.is_some() { Origins::record_route } else { Origins::record_request };
             for source in batch.sources_without_repeats() {
                 record(origins, client, source, named.contains(source), now);

@@ -19,6 +19,8 @@ impl MonitorHandle {
 }
 
 impl MonitorTask {
+    /// Waits for [`MonitorHandle::replay_log`], restores the monitor from the log if it is usable, and then
+    /// processes requests.
     pub(super) fn run_after_replay(
         mut self,
         log: TelemetryLog,
@@ -32,7 +34,7 @@ impl MonitorTask {
             let Ok(Some(Start { reported_until })) =
                 start.wait_for(Option::is_some).await.map(|start| *start)
             else {
-                return;
+                return; // All handles were dropped.
             };
             self.apply_policy_updates();
             let empty = self.monitor.to_empty(self.monitor.window_length(), started_at);

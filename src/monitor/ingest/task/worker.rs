@@ -72,6 +72,7 @@ impl MonitorTask {
                         self.log_event(Event::Request(request), body, now);
                     }
                     let ingested = self.monitor.ingest(&batch, now);
+                    // Free the batch's memory and its queue permits before replying.
                     drop((batch, held));
                     self.counters.record(&ingested);
                     let _ = reply.send(ingested);
@@ -85,6 +86,7 @@ impl MonitorTask {
         }
     }
 
+    /// Closes a window, after adding its lineage gauges and the losses of unconfirmed relays.
     fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
         self.origins.with_locked_origins(|origins| {
             self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)());
@@ -102,6 +104,7 @@ impl MonitorTask {
         Ok(closed)
     }
 
+    /// Passes the settings that handles have changed since the last call to the monitor.
     pub(super) fn apply_policy_updates(&mut self) {
         // `has_changed` only fails when all handles are dropped, which also closes the message channel.
         if self.named_sources.has_changed().unwrap_or(false) {
@@ -120,9 +123,9 @@ impl MonitorTask {
             self.monitor.record_renamed_series((self.clock)());
         }
         if self.policy_reads.has_changed().unwrap_or(false)
-            && let Some(counts) = self.policy_reads.borrow_and_update().clone()
+            && let Some(reads) = self.policy_reads.borrow_and_update().clone()
         {
-            self.monitor.set_policy_reads(counts);
+            self.monitor.set_policy_reads(reads);
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
@@ -138,18 +141,19 @@ impl MonitorTask {
         }
     }
 
+    /// Passes the losses that the ingest endpoint has recorded since the last call to the monitor.
     fn apply_recorded_losses(&mut self) {
         for ((source, loss), (from, to)) in self.dropped.take_undecoded_losses() {
             self.monitor.record_undated_loss(&source, loss, from, to);
         }
-        let newest = self.monitor.latest_accepted_timestamp((self.clock)());
+        let latest_accepted = self.monitor.latest_accepted_timestamp((self.clock)());
         for (affected, (from, to)) in self.dropped.take() {
             // These timestamps are unvalidated. A client with a broken clock must not mark all future windows
             // as incomplete.
-            if from > newest {
+            if from > latest_accepted {
                 continue;
             }
-            let to = to.min(newest);
+            let to = to.min(latest_accepted);
             match affected {
                 AffectedSources::AnySource => self.monitor.record_overload(from, to),
                 AffectedSources::Source(source) => {
@@ -161,10 +165,12 @@ impl MonitorTask {
         }
     }
 
+    /// Copies the monitor's statistics to the shared counters, and logs each source's warnings.
     fn publish_statistics(&mut self) {
         self.counters.series.store(self.monitor.series_count() as u64, Relaxed);
         self.counters.streams.store(self.monitor.stream_count() as u64, Relaxed);
         let tally = self.monitor.counts_by_source().clone();
+        // The catalog can be large, so it is copied only if it has changed.
         if self.counters.catalog().version() != self.monitor.catalog().version() {
             *self.counters.catalog.lock().unwrap_or_else(PoisonError::into_inner) =
                 Arc::new(self.monitor.catalog().clone());

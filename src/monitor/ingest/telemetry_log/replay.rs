@@ -47,29 +47,34 @@ impl TelemetryLog {
     /// Returns the monitor that continues the log, or `None` if the new monitor must start empty.
     pub(crate) async fn replay(&self, replay: Replay) -> Option<Replayed> {
         let files = self.flush().await;
-        let own_next = self.next.load(Relaxed);
-        let new_sequence = (own_next + 1).max(replay.started_at.as_millis() * NUMBERS_PER_MILLISECOND);
-        let replayed = tokio::task::spawn_blocking(move || replay.run(&files, own_next)).await.ok().flatten();
+        let expected_next = self.next.load(Relaxed);
+        // If the log is unusable, skip to a number that no earlier record has, so that a later replay sees a
+        // gap.
+        let new_sequence = (expected_next + 1).max(replay.started_at.as_millis() * NUMBERS_PER_MILLISECOND);
+        let replayed =
+            tokio::task::spawn_blocking(move || replay.run(&files, expected_next)).await.ok().flatten();
         self.next.store(replayed.as_ref().map_or(new_sequence, |replayed| replayed.next), Relaxed);
         replayed
     }
 }
 
 impl Replay {
-    /// `own_next` is the number after the last record of this process, or zero.
-    fn run(&self, files: &[PathBuf], own_next: u64) -> Option<Replayed> {
-        // Earlier rules cannot state the age of an increase.
+    /// Replays the files into a new monitor, and returns it if the log is usable. `expected_next` is the
+    /// number after the last record that this process logged, or zero if it has logged none.
+    fn run(&self, files: &[PathBuf], expected_next: u64) -> Option<Replayed> {
+        // Rules 1 to 3 cannot report the age of an increase, so replayed events would look new.
         if files.is_empty() || !self.empty.rules().tracks_senders() {
             return None;
         }
         let mut replayed = None;
         for path in files {
+            // A torn last record is normal after a crash, so only damage is logged.
             let bytes = std::fs::read(path).map_err(|_| Unreadable::Damaged);
             if bytes.and_then(|bytes| self.apply_file(&bytes, &mut replayed)) == Err(Unreadable::Damaged) {
                 tracing::warn!(target: LOG_TARGET, path = %path.display(), "a file of the telemetry log is damaged");
             }
         }
-        let Some(mut replayed) = replayed.filter(|replayed| self.is_current(replayed, own_next)) else {
+        let Some(mut replayed) = replayed.filter(|replayed| self.is_usable(replayed, expected_next)) else {
             tracing::warn!(
                 target: LOG_TARGET,
                 "the telemetry log does not reach this replica's newest report, or is over an hour old; \
@@ -82,10 +87,14 @@ impl Replay {
         Some(replayed)
     }
 
-    fn is_current(&self, replayed: &Replayed, own_next: u64) -> bool {
+    /// Returns whether the replayed log is recent, has every record that this process logged, and reaches the
+    /// replica's newest report. An older state would count events twice.
+    fn is_usable(&self, replayed: &Replayed, expected_next: u64) -> bool {
+        // Records from too far in the future mean that the clock was set back.
         let latest = self.empty.latest_accepted_timestamp(self.started_at).plus(Millis::from_secs(10));
         let is_recent = (self.started_at.minus(SERIES_IDLE_TIMEOUT)..=latest).contains(&replayed.newest_at);
-        let has_own_records = own_next == 0 || replayed.next == own_next;
+        // Zero means that this process has logged nothing yet.
+        let has_own_records = expected_next == 0 || replayed.next == expected_next;
         if !is_recent || !has_own_records {
             return false;
         }
@@ -94,6 +103,7 @@ impl Replay {
         reported_until <= replayed.closed_until.unwrap_or(open_since)
     }
 
+    /// Applies a file's records to `replayed`, which starts again from an empty monitor after each gap.
     fn apply_file(&self, bytes: &[u8], replayed: &mut Option<Replayed>) -> Result<(), Unreadable> {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
@@ -101,7 +111,7 @@ impl Replay {
             if record.window == Millis::ZERO {
                 return Err(Unreadable::Damaged);
             }
-            // What is missing may have been a report, so the earlier records are of no use.
+            // A missing record may have been a report, so the records before a gap are of no use.
             replayed.take_if(|replayed| replayed.next != record.number);
             let is_first = replayed.is_none();
             let replayed = replayed.get_or_insert_with(|| Replayed {
@@ -115,6 +125,7 @@ impl Replay {
             replayed.next = record.number.wrapping_add(1);
             replayed.newest_at = record.at;
             match record.event {
+                // The monitor was just created, so there is nothing to resume.
                 Event::Started if is_first => {}
                 Event::Started => replayed.monitor.resume(record.window, record.at),
                 Event::Request(request) => self.ingest(request, body, record.at, replayed),
@@ -126,6 +137,7 @@ impl Replay {
         Ok(())
     }
 
+    /// Decodes a logged request again, and adds its points to the replayed monitor.
     fn ingest(&self, request: LoggedRequest, body: &[u8], at: UnixMillis, replayed: &mut Replayed) {
         let tenant = request.tenant.map(|sources| AllowedSources(Arc::new(BTreeSet::from_iter(sources))));
         let context = DecodeContext {
@@ -139,7 +151,7 @@ impl Replay {
             .body_format(Some(&request.content_type))
             .and_then(|format| format.decode_with_context(&context, body, encoding, MAX_DECOMPRESSED_BYTES));
         let Ok(batch) = decoded else {
-            // Another release has accepted it.
+            // Another release accepted this body, so its samples count as lost.
             return replayed.monitor.record_overload(at, at);
         };
         self.types.record_declared_types(tenant.as_ref(), &batch.metric_types);
@@ -154,6 +166,8 @@ impl Replay {
 }
 
 impl Replayed {
+    /// Closes the window that ends at `until`, with the losses that its report declared. `is_any_lossy` means
+    /// that any source may have lost samples.
     fn close(&mut self, until: UnixMillis, lossy_sources: &[SourceId], is_any_lossy: bool) {
         let last_moment = until.minus(Millis::new(1));
         for source in lossy_sources {
@@ -163,7 +177,7 @@ impl Replayed {
         if is_any_lossy && !self.monitor.awaits_senders() {
             self.monitor.record_overload(last_moment, last_moment);
         }
-        // The window may have ended before the oldest record.
+        // Closing fails if the window ended before the oldest record, which is harmless.
         drop(self.monitor.close(WindowIndex::from_time(last_moment, self.monitor.window_length())));
         self.closed_until = Some(until);
     }

@@ -87,6 +87,7 @@ impl Writer {
         match command {
             Command::Append { record, body, retention } => {
                 self.newest_at = record.at;
+                // After a failure, records are discarded until the retry delay has passed.
                 if record.at >= self.paused_until
                     && let Err(error) = self.append(&record, &body, retention)
                 {
@@ -96,6 +97,7 @@ impl Writer {
             }
             Command::List(reply) => {
                 self.flush();
+                // The next record starts a new file, because the last one may be an earlier process's.
                 self.file = None;
                 self.segments = self.list_segments();
                 drop(reply.send(self.segments.iter().map(|segment| self.path_of(segment)).collect()));
@@ -122,6 +124,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Deletes old files, and starts a new one for the record `first`.
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
         self.file.take().map(|mut file| file.flush()).transpose()?;
         // After a step of the clock, older files could sort after the new one.
@@ -130,6 +133,7 @@ impl Writer {
         }
         self.delete_old_segments(first.at, retention)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        // The log must not take the disk space that the journal needs.
         if free_bytes(&self.directory)? < self.max_bytes {
             return Err(io::Error::other(format!(
                 "its disk has less than {} MiB free",
@@ -142,6 +146,8 @@ impl Writer {
         self.file.insert(BufWriter::with_capacity(BUFFER_BYTES, file)).write_all(MAGIC)
     }
 
+    /// Deletes the oldest files while the log is too large, or while the others cover `retention`. Fails if a
+    /// full log covers too short a time to be useful.
     fn delete_old_segments(&mut self, now: UnixMillis, retention: Millis) -> io::Result<()> {
         let running_for = now.since(*self.running_since.get_or_insert(now));
         while let Some((oldest, next)) = self.segments.front().zip(self.segments.get(1)) {
@@ -151,6 +157,7 @@ impl Writer {
                 let limit = self.max_bytes >> 20;
                 return Err(io::Error::other(format!("over {limit} MiB of requests arrive in a minute")));
             }
+            // A downtime does not count towards the retention, because it has no records.
             if !is_full && covered_without_it.min(running_for) < retention {
                 break;
             }

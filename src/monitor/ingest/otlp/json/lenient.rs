@@ -269,6 +269,7 @@ impl<'de> Visitor<'de> for MetricVisitor {
                 "description" | "metadata" => {
                     map.next_value::<IgnoredAny>()?;
                 }
+                // Any other key may be a metric kind from a newer OTLP, whose points count as refused.
                 _ => metric.unknown_points += map.next_value::<UnknownPointCount>()?.0,
             }
         }
