@@ -78,6 +78,7 @@ impl VerifiedEvidence {
             Evidence::Contradiction { statements, .. } => statements.iter().try_for_each(check)?,
             Evidence::InvalidCertificate { proposal, certificates, .. } => {
                 check(proposal)?;
+                // A proposal without the right to propose is an offence even if its certificates are valid.
                 if is_proposer_entitled(&evidence, committee) {
                     require_invalid_certificate(certificates, index, committee)?;
                 }
@@ -163,13 +164,14 @@ impl AllegedOffence {
                 if first.bytes == second.bytes {
                     return Err(EvidenceError::NoContradiction);
                 }
+                // A fixed order gives each contradiction only one encoding, and so one digest.
                 if first.bytes > second.bytes {
                     return Err(EvidenceError::OutOfOrder);
                 }
                 let claimed = classify_statement(first, offender, committee)?;
                 // The bytes differ, so two statements of the same kind and subject contradict each other.
-                let are_of_a_kind = decode_statement(first)?.kind == decode_statement(second)?.kind;
-                if !are_of_a_kind || claimed != classify_statement(second, offender, committee)? {
+                let have_same_kind = decode_statement(first)?.kind == decode_statement(second)?.kind;
+                if !have_same_kind || claimed != classify_statement(second, offender, committee)? {
                     return Err(EvidenceError::NoContradiction);
                 }
                 claimed

@@ -228,8 +228,9 @@ impl OperatorAction {
         }
     }
 
-    /// Returns whether the request allows a change, and expires within minutes (FOLD-O30). The signatures on policy
-    /// changes and motions are valid for a day.
+    /// Returns whether the request allows a change and expires within minutes, so that replicas must confirm
+    /// that it was committed in time (FOLD-O30). Signatures on policy changes and motions are valid for a
+    /// day, and need no confirmation.
     pub(crate) const fn is_grant(&self) -> bool {
         match self {
             Self::Resume { .. } | Self::Approve { .. } | Self::BindAgent { .. } | Self::Relearn { .. } => {
@@ -424,6 +425,8 @@ impl VerifiedOperatorRequest {
             Ok(envelope) => return verify(envelope),
             Err(refusal) => refusal,
         };
+
+        // The envelope may merely be too large, so parse it again with the higher limit.
         if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)
@@ -437,6 +440,8 @@ impl VerifiedOperatorRequest {
         Err(refusal.into())
     }
 
+    /// Verifies the single signature of an operator, an owner or a proposer, and then the body with its
+    /// cluster and epoch.
     fn verify_envelope(
         rules: Rules,
         envelope: Envelope,
@@ -449,7 +454,8 @@ impl VerifiedOperatorRequest {
         let is_suspension =
             |request: &OperatorRequest| matches!(request.request, OperatorAction::Suspend { .. });
         let first_key = envelope.signatures().first().map(|(key, _)| *key);
-        // FOLD-O22: an owner signs a suspension, and nothing else.
+
+        // FOLD-O22: an owner's key is accepted only for a suspension.
         let owner = match first_key.and_then(|key| operators.find_owner(key)) {
             Some(owner)
                 if rules.authenticates_by_key()
@@ -465,8 +471,10 @@ impl VerifiedOperatorRequest {
             }
             Some(_) | None => None,
         };
-        let others = owner.map(|(_, key)| key).or(proposer.as_ref().map(|proposer| &proposer.key));
-        let keys = operators.iter().map(|(_, operator)| &operator.key).chain(others);
+        let extra_key = owner.map(|(_, key)| key).or(proposer.as_ref().map(|proposer| &proposer.key));
+        let keys = operators.iter().map(|(_, operator)| &operator.key).chain(extra_key);
+
+        // Since rules 3, the signature may cover the body's digest, for signers that limit a message's size.
         let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
             let signed =
                 Envelope::new(REQUEST_BY_DIGEST_TYPE, digest_text(body), envelope.signatures().to_vec());
@@ -495,6 +503,8 @@ impl VerifiedOperatorRequest {
         if request.cluster != cluster {
             return Err(OperatorRequestError::WrongCluster { got: request.cluster, expected: cluster });
         }
+
+        // FOLD-O22: a suspension may be signed in advance, so it is valid in every epoch.
         if request.epoch != epoch && !is_suspension(&request) {
             return Err(OperatorRequestError::WrongEpoch { got: request.epoch, expected: epoch });
         }
@@ -544,6 +554,7 @@ fn digest_text(body: &[u8]) -> Vec<u8> {
     Digest::of(body).to_string().into_bytes()
 }
 
+/// Parses a request's body, and runs the checks that need no replicated state.
 fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
     let refused = OperatorRequestError::Body;
     let request: OperatorRequest = from_strict_json(body).map_err(|error| refused(error.to_string()))?;
@@ -563,6 +574,7 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         {
             Err(refused("the request must name at least one target".to_owned()))
         }
+        // A key's ID is its digest. The two sides are also equal if both are absent.
         OperatorAction::ChangeAgents { bind, unbind, .. }
             if bind.map(|key| Digest::of(key.as_bytes())) == *unbind =>
         {

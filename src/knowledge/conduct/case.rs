@@ -223,10 +223,11 @@ impl VerifiedCase {
         answers: impl IntoIterator<Item = &'a [u8]>,
         committee: &Committee,
     ) -> Option<Self> {
+        // Honest replicas at different heights sign different bodies, so collect the signatures of each body.
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
-        let is_signed =
+        let has_valid_signature =
             |envelope: &Envelope| envelope.verify(CASE_TYPE, committee.iter().map(|(_, key)| key), 1).is_ok();
-        for envelope in answers.into_iter().filter_map(parse_envelope).filter(is_signed) {
+        for envelope in answers.into_iter().filter_map(parse_envelope).filter(has_valid_signature) {
             by_body
                 .entry(envelope.unverified_body().to_vec())
                 .or_default()
@@ -238,6 +239,8 @@ impl VerifiedCase {
         })
     }
 
+    /// Verifies that f + 1 replicas signed the case, that it belongs to this committee, and that each of its
+    /// proofs is valid.
     fn verify_envelope(envelope: Envelope, committee: &Committee) -> Result<Self, CaseError> {
         let signed = envelope.verify(
             CASE_TYPE,

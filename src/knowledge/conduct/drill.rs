@@ -64,21 +64,21 @@ pub struct Drill {
 impl Drill {
     /// Checks that the replicas, duration and delay are within the allowed limits.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
-        let mut named = self.replicas.clone();
+        let mut mentioned = self.replicas.clone();
         let mut delay = None;
         match &self.trouble {
             DrillFault::DelayLinks { by_ms } | DrillFault::SlowDisk { by_ms } => delay = Some(*by_ms),
-            DrillFault::CutLinks { peers } => named.extend(peers),
+            DrillFault::CutLinks { peers } => mentioned.extend(peers),
             DrillFault::StopLeader {} | DrillFault::StopPostgres {} | DrillFault::StopRelay {} => {}
         }
-        if let Some(stranger) = named.iter().find(|replica| replica.as_usize() >= size.replicas()) {
-            return Err(format!("there is no replica {stranger}"));
+        if let Some(unknown) = mentioned.iter().find(|replica| replica.as_usize() >= size.replicas()) {
+            return Err(format!("there is no replica {unknown}"));
         }
         if !(1..=size.max_faults()).contains(&self.replicas.len()) {
-            let bears = size.max_faults();
-            let named = self.replicas.len();
+            let tolerated = size.max_faults();
+            let count = self.replicas.len();
             return Err(format!(
-                "the drill names {named} replicas; it must name at least one, and at most the {bears} \
+                "the drill names {count} replicas; it must name at least one, and at most the {tolerated} \
                      that this committee can tolerate as faulty"
             ));
         }

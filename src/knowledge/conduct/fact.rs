@@ -127,10 +127,10 @@ impl fmt::Display for ConductFact {
             }
             Self::Standing { replica, standing } => write!(f, "{replica} has a standing of {standing}"),
             Self::ResponseBegan { replica, response, in_force, reasons } => {
-                let only = if *in_force { "" } else { " (not enforced: the `respond` setting is off)" };
+                let note = if *in_force { "" } else { " (not enforced: the `respond` setting is off)" };
                 write!(
                     f,
-                    "response to misbehaviour of {replica} started: {response}{only}, because of {}",
+                    "response to misbehaviour of {replica} started: {response}{note}, because of {}",
                     reasons.join(", ")
                 )
             }

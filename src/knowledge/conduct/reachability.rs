@@ -75,10 +75,11 @@ impl Reachability {
     pub fn connected_components(&self) -> Vec<BTreeSet<ReplicaIndex>> {
         let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
         for replica in self.replicas() {
-            let reaches = |group: &mut BTreeSet<_>| {
+            let is_linked_to_replica = |group: &mut BTreeSet<_>| {
                 group.iter().any(|peer| self.are_linked(replica, *peer) == Some(true))
             };
-            let joined = groups.extract_if(.., reaches).flatten().chain([replica]).collect();
+            // Merge the replica and every group that it has a link to into one group.
+            let joined = groups.extract_if(.., is_linked_to_replica).flatten().chain([replica]).collect();
             groups.push(joined);
         }
         groups.sort_by_key(|group| (std::cmp::Reverse(group.len()), group.first().copied()));
@@ -91,8 +92,9 @@ impl Reachability {
     pub fn bad_links(&self) -> Vec<(ReplicaIndex, ReplicaIndex)> {
         let mut pairs = Vec::new();
         for group in self.connected_components() {
-            let all = group.iter().flat_map(|one| group.range(one..).skip(1).map(|other| (*one, *other)));
-            pairs.extend(all.filter(|(one, other)| self.are_linked(*one, *other) == Some(false)));
+            let unordered_pairs =
+                group.iter().flat_map(|one| group.range(one..).skip(1).map(|other| (*one, *other)));
+            pairs.extend(unordered_pairs.filter(|(one, other)| self.are_linked(*one, *other) == Some(false)));
         }
         pairs
     }
@@ -103,6 +105,7 @@ impl Reachability {
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let groups = self.connected_components();
+        // Without any report, each replica is a group of its own, which is no sign of a partition.
         if groups.len() > 1 && self.0.iter().any(Option::is_some) {
             let sides = groups.iter().map(super::comma_separated).collect::<Vec<_>>().join(" | ");
             problems.push(format!("partition: {sides}"));

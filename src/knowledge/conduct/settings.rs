@@ -70,6 +70,7 @@ impl ConductSettings {
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let least = size.weak_quorum();
         let most = size.replicas() - 1;
+        // Zero selects the default of f + 1. The maximum is n - 1, because no replica observes itself.
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
             return Err(format!(
                 "witnesses must be between {least} and {most} in this committee, so that at least one \
@@ -92,6 +93,7 @@ impl ConductSettings {
 impl fmt::Display for ConductSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let on = |is_on| if is_on { "on" } else { "off" };
+        // Zero selects the default.
         let witnesses = if self.witnesses == 0 { "f+1".to_owned() } else { self.witnesses.to_string() };
         write!(
             f,

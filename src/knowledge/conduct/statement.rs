@@ -89,14 +89,16 @@ impl ConductStatement {
     /// they are too large or malformed, or are about the signer itself or a replica outside the committee.
     #[must_use]
     pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
-        let most =
+        // The encoding is a length prefix and at most one entry for each replica and counter.
+        let max_bytes =
             size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * ENCODED_COUNTER_BYTES;
-        if self.totals.len() > most {
+        if self.totals.len() > max_bytes {
             return None;
         }
         let totals: ConductCounts = borsh::from_slice(&self.totals).ok()?;
         let is_peer =
             |peer: ReplicaIndex| peer != self.signed.header.observer && peer.as_usize() < size.replicas();
+        // An honest replica omits the counters that are zero.
         let is_sound = totals.iter().all(|(peer, _, count)| is_peer(peer) && count > 0);
         is_sound.then_some(totals)
     }

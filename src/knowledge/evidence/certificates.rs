@@ -21,14 +21,20 @@ use quorate_types::{
 #[must_use]
 pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
+    // A proposal that cannot be decoded proves nothing against its signer.
     let Ok(view) = proposal_view(proposal, certificates, committee) else { return true };
-    let Ok((justify, entry)) = decode_certificates(certificates) else { return true };
-    let precedes = |certified: View| certified.number().checked_add(1) == Some(view.number());
-    let enters_by = |entry: DecodedTimeoutCertificate| {
-        let is_stale = committee.protocol() == Protocol::HotStuff2 && justify.view < entry.high_qc.view;
-        precedes(entry.view) && justify.view < view && !is_stale
+    let Ok((parent_certificate, timeout_certificate)) = decode_certificates(certificates) else {
+        return true;
     };
-    committee.size().leader(view) == *offender && (precedes(justify.view) || entry.is_some_and(enters_by))
+    let is_previous_view = |certified: View| certified.number().checked_add(1) == Some(view.number());
+    let justifies_view = |timeout: DecodedTimeoutCertificate| {
+        // In HotStuff-2, the parent must be at least as new as the highest block that the timeouts name.
+        let is_stale =
+            committee.protocol() == Protocol::HotStuff2 && parent_certificate.view < timeout.high_qc.view;
+        is_previous_view(timeout.view) && parent_certificate.view < view && !is_stale
+    };
+    committee.size().leader(view) == *offender
+        && (is_previous_view(parent_certificate.view) || timeout_certificate.is_some_and(justifies_view))
 }
 
 /// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `index` if it
@@ -38,6 +44,7 @@ pub(super) fn require_invalid_certificate(
     index: Option<u16>,
     committee: &Committee,
 ) -> Result<(), EvidenceError> {
+    // `None` means that a certificate is invalid whatever its signatures are.
     let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
     let (first, count) = match index {
         Some(index) => (usize::from(index), 1),
@@ -116,6 +123,7 @@ impl DecodedQuorumCertificate {
     /// signatures.
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, height, block, signatures } = self;
+        // The certificate of view zero has no signatures. It is valid only if it names the genesis block.
         if *view == View::ZERO {
             let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
             let genesis = match committee.origin() {
@@ -129,12 +137,12 @@ impl DecodedQuorumCertificate {
             return is_genesis.then(BTreeSet::new);
         }
         let bytes = consensus_statement(committee, StatementKind::Vote, &(view, height, block));
-        let signed = |(signer, signature): &(ReplicaIndex, Signature)| {
+        let to_claimed = |(signer, signature): &(ReplicaIndex, Signature)| {
             let statement = SignedStatement { bytes: bytes.clone(), signature: *signature };
             ClaimedSignature { signer: *signer, statement }
         };
         is_quorum(committee, signatures.iter().map(|(signer, _)| *signer))
-            .then(|| signatures.iter().map(signed).collect())
+            .then(|| signatures.iter().map(to_claimed).collect())
     }
 }
 
@@ -150,11 +158,13 @@ impl DecodedTimeoutCertificate {
     /// Returns the signatures to verify, like [`DecodedQuorumCertificate::signatures`].
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, timeouts, high_qc } = self;
-        let highest = timeouts.iter().map(|(_, high_qc_view, _)| *high_qc_view).max();
-        let is_formed = is_quorum(committee, timeouts.iter().map(|(signer, ..)| *signer))
-            && highest == Some(high_qc.view)
+        // Each timeout names its signer's highest certified view. The embedded certificate must be for the
+        // highest of these, and from an earlier view than the timeouts.
+        let highest_named_view = timeouts.iter().map(|(_, high_qc_view, _)| *high_qc_view).max();
+        let is_well_formed = is_quorum(committee, timeouts.iter().map(|(signer, ..)| *signer))
+            && highest_named_view == Some(high_qc.view)
             && high_qc.view < *view;
-        if !is_formed {
+        if !is_well_formed {
             return None;
         }
         let mut all = high_qc.signatures(committee)?;

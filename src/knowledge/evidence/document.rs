@@ -39,6 +39,7 @@ impl VerifiedEvidence {
         let document: EvidenceDocument = from_strict_json(bytes).map_err(malformed)?;
         let verified = Self::verify(document.evidence()?, committee)?;
         let proven = verified.document();
+        // The readable summary is not signed, so it must equal the one derived from the signed bytes.
         if document == proven {
             return Ok(verified);
         }
@@ -48,6 +49,7 @@ impl VerifiedEvidence {
         })
     }
 
+    /// Builds the exported form of this evidence.
     fn document(&self) -> EvidenceDocument {
         let (statements, certificates): (&[SignedStatement], &[u8]) = match &self.evidence {
             Evidence::Contradiction { statements, .. } => (statements, &[]),

@@ -114,10 +114,11 @@ impl fmt::Display for StatementSlot {
     }
 }
 
-/// Returns whether every report in the evidence is valid under these rules. Programs that support only older
-/// rules cannot decode newer reports.
+/// Returns whether every report and conduct statement in the evidence is valid under these rules. Programs
+/// that support only older rules cannot decode newer ones.
 #[must_use]
 pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
+    // The other kind of evidence holds only a proposal, which all rules support.
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
     statements.iter().filter_map(|signed| ParsedStatement::read(&signed.bytes)).all(|statement| {
         if statement.kind == StatementKind::Conduct {
@@ -148,7 +149,7 @@ pub(super) fn classify_statement(
             (EvidenceKind::DoubleReport, NON_CONSENSUS_PROTOCOL_ID)
         }
         StatementKind::Endorsement => (EvidenceKind::DoubleEndorsement, NON_CONSENSUS_PROTOCOL_ID),
-        // A replica may sign any number of ticks.
+        // A replica may sign any number of ticks (clock readings).
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
     if is_pbft_only(statement.kind) && committee.protocol() != Protocol::Pbft {
@@ -173,6 +174,7 @@ pub(super) fn classify_statement(
         }
         StatementKind::Report => {
             let header: ReportHeader = decode_body(body)?;
+            // The fold accepts a report only from the replica that it names.
             if header.replica != offender {
                 return Err(EvidenceError::NoContradiction);
             }

@@ -68,8 +68,8 @@ impl AgreedTime {
         time: UnixMillis,
         window: Millis,
     ) -> Option<UnixMillis> {
-        let newest = self.newest.get_mut(replica.as_usize())?;
-        *newest = (*newest).max(Some(time)); // FOLD-T1: a replica's time never goes back.
+        let latest_time = self.newest.get_mut(replica.as_usize())?;
+        *latest_time = (*latest_time).max(Some(time)); // FOLD-T1: a replica's time never goes back.
         let mut times: Vec<UnixMillis> = self.newest.iter().flatten().copied().collect();
         times.sort_unstable_by(|earlier, later| later.cmp(earlier));
         // FOLD-T2: the k-th largest time is at index k - 1. The lookup fails until a quorum of replicas has a

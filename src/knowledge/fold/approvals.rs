@@ -75,6 +75,7 @@ impl PlanApprovals {
             // A rollback was approved with the plan that it reverts, and a proposal before it had a plan.
             PlanReason::Rollback | PlanReason::Proposal => false,
         };
+        // An approval after the plan's expiry would be useless.
         let deadline = plan.issued_at.plus(required.within).min(plan.expires_at);
         needs_approvals.then_some(Self {
             plan: digest,

@@ -73,6 +73,7 @@ pub(super) fn allows_step(kind: &TargetKind, from: DesiredState, to: DesiredStat
         TargetKind::Choice { values, .. } => {
             matches!(to, DesiredState::Chosen { choice } if values.contains(&choice))
         }
+        // These kinds have no range of states to stay within.
         TargetKind::Switch { .. } | TargetKind::Tasks { .. } | TargetKind::Notice => true,
         TargetKind::Removed => false,
     }

@@ -79,23 +79,23 @@ impl AgentReportedState {
         self.dispute = None;
     }
 
-    /// Compares the target `state` that the agent reported with `seen`, this window's value of the metric
+    /// Compares the target `state` that the agent reported with `measured`, this window's value of the metric
     /// that measures that state. Returns the details of the mismatch if the two have disagreed for long
-    /// enough. If there is nothing to compare, returns the previous result, `before`.
+    /// enough. If there is nothing to compare, returns the previous result, `previous`.
     pub(super) fn compare_with_metrics(
         &mut self,
         state: DesiredState,
-        before: Option<Contradiction>,
-        seen: Option<Interval>,
+        previous: Option<Contradiction>,
+        measured: Option<Interval>,
         target: &Target,
         closed: &MergedWindow,
         parameters: &Parameters,
     ) -> Option<Contradiction> {
-        let (Some(seen), Some(amount)) = (seen, state.numeric_value()) else {
-            return before; // FOLD-D2
+        let (Some(measured), Some(reported_amount)) = (measured, state.numeric_value()) else {
+            return previous; // FOLD-D2
         };
-        let claimed = Quantity::from_u64(u64::from(amount));
-        if seen.low <= claimed && claimed <= seen.high {
+        let claimed = Quantity::from_u64(u64::from(reported_amount));
+        if measured.low <= claimed && claimed <= measured.high {
             self.dispute = None; // FOLD-D2: the metrics agree with the claim.
             return None;
         }
@@ -106,7 +106,7 @@ impl AgentReportedState {
         if end.since(dispute.from) < tolerated {
             return None;
         }
-        Some(Contradiction { receipt: self.receipt, seen, since: dispute.since })
+        Some(Contradiction { receipt: self.receipt, seen: measured, since: dispute.since })
     }
 
     /// Builds the finding that the metrics contradict the target state that an agent reported (FOLD-D4).
@@ -143,6 +143,7 @@ pub(super) fn observed_sum(
     closed: &MergedWindow,
     size: CommitteeSize,
 ) -> Option<Interval> {
+    // A window without a quorum of reports is too weak a basis to contradict an agent.
     match closed.finality {
         Finality::Confirmed => {}
         Finality::Unconfirmed => return None,

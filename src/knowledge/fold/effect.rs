@@ -130,11 +130,14 @@ impl PlanAwaitingEvaluation {
         histories: &[IndicatorHistory],
         genesis: &Genesis,
     ) -> bool {
+        // Only rules 4 move the baseline in this way.
         if !genesis.rules.tracks_senders() {
             return false;
         }
         let history = self.policy.and_then(|index| histories.get(index));
         let Some((policy, history)) = self.policy(genesis).zip(history) else { return false };
+        // Only a threshold is compared with a baseline. It catches up for one export interval, less one
+        // window.
         let is_catching_up = matches!(policy.condition, Condition::Threshold { .. })
             && end.plus(genesis.parameters.window) < plan.issued_at.plus(history.learned_interval());
         if is_catching_up && has_worsened(&policy.condition, &self.baseline, &history.recent_values()) {
@@ -161,12 +164,18 @@ impl PlanAwaitingEvaluation {
         if !is_proposed
             && self.policy(genesis).is_some_and(|policy| policy.switches_without_evaluation(genesis.rules))
         {
-            return PlanEffect::Inconclusive; // FOLD-E14
+            // FOLD-E14: a policy's pause or resume is not meant to end its symptom.
+            return PlanEffect::Inconclusive;
         }
+
+        // A proposal that names no finding has no symptom to compare.
         let Some(index) = self.policy else { return PlanEffect::Inconclusive };
         if !self.applied {
-            return PlanEffect::Inconclusive; // FOLD-E2
+            // FOLD-E2: a plan that was not applied cannot have had an effect.
+            return PlanEffect::Inconclusive;
         }
+
+        // A proposal is evaluated even if the policy of its finding does not evaluate its own plans.
         let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
         let effect = evaluate(closed, genesis, index, &self.baseline);
         if effect == PlanEffect::Worse && pauses_for_events && genesis.rules.protects_pauses() {
@@ -229,20 +238,24 @@ pub(super) fn compare_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
     index: usize,
-    seen: &[IndicatorObservation],
+    baseline: &[IndicatorObservation],
 ) -> PlanEffect {
     let Some(policy) = genesis.policies.get(index) else { return PlanEffect::Inconclusive };
+
+    // No plan can affect a calendar.
     if policy.calendar_condition().is_some() {
         return PlanEffect::Inconclusive;
     }
+
+    // A window without a quorum of reports counts as having no reading.
     let reading = match closed.finality {
         Finality::Confirmed => closed.readings.get(index),
         Finality::Unconfirmed => None,
     };
-    let newest = seen.last().map(|seen| seen.window.end_time(genesis.parameters.window));
+    let baseline_end = baseline.last().map(|last| last.window.end_time(genesis.parameters.window));
     if let (Condition::Threshold { .. }, Some(IndicatorReading::Held { since, .. })) =
         (&policy.condition, reading)
-        && newest.is_some_and(|newest| *since <= newest)
+        && baseline_end.is_some_and(|baseline_end| *since <= baseline_end)
     {
         // No sample has arrived since the baseline, and a held value does not show the effect.
         return PlanEffect::Inconclusive;
@@ -256,7 +269,7 @@ pub(super) fn compare_symptom(
             Some(IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }),
         ) => {
             let now = IndicatorObservation { window: closed.window, value: *value };
-            evaluate_threshold_effect(*side, *leave, now, seen)
+            evaluate_threshold_effect(*side, *leave, now, baseline)
         }
         (
             Condition::Absence { .. } | Condition::Inactivity { .. },
@@ -334,13 +347,13 @@ fn evaluate_threshold_effect(
         ThresholdSide::Above => (now.value.high <= leave, now.value.low > leave),
         ThresholdSide::Below => (now.value.low >= leave, now.value.high < leave),
     };
-    let no_weaker = before.last().is_some_and(|seen| match side {
-        ThresholdSide::Above => now.value.low >= seen.value.high,
-        ThresholdSide::Below => now.value.high <= seen.value.low,
+    let is_at_least_as_bad = before.last().is_some_and(|previous| match side {
+        ThresholdSide::Above => now.value.low >= previous.value.high,
+        ThresholdSide::Below => now.value.high <= previous.value.low,
     });
     if all_healthy {
         PlanEffect::Better
-    } else if none_healthy && no_weaker && !has_symptom_growth_slowed(side, now, before) {
+    } else if none_healthy && is_at_least_as_bad && !has_symptom_growth_slowed(side, now, before) {
         PlanEffect::Worse
     } else {
         PlanEffect::Inconclusive
@@ -353,18 +366,20 @@ fn has_symptom_growth_slowed(
     now: IndicatorObservation,
     before: &[IndicatorObservation],
 ) -> bool {
+    // A trend needs the full history of four values.
     let [first, _, _, last] = before else { return false };
     let grew_at_every_step = before.is_sorted_by(|one, next| symptom_growth(side, *one, *next) > 0);
     if !grew_at_every_step {
         return false;
     }
-    let windows = |from: &IndicatorObservation, to: &IndicatorObservation| {
+    let windows_between = |from: &IndicatorObservation, to: &IndicatorObservation| {
         i128::from(to.window.index().saturating_sub(from.window.index()))
     };
     let growth_before = symptom_growth(side, *first, *last);
     let growth_after = symptom_growth(side, *last, now);
     // Compare the growth per window, cross-multiplied to avoid a division.
-    growth_after.saturating_mul(windows(first, last)) < growth_before.saturating_mul(windows(last, &now))
+    growth_after.saturating_mul(windows_between(first, last))
+        < growth_before.saturating_mul(windows_between(last, &now))
 }
 
 /// Returns how much a metric's median worsened between two windows, in billionths of the metric's unit.

@@ -32,11 +32,13 @@ impl TargetRecord {
         let target = newest.document().target.clone();
         let seq = newest.document().seq;
         let policy = self.state.recent_plans.last().and_then(|plan| genesis.policy(&plan.policy));
+        // The policy may have been removed or given another target since it made the plan.
         if let Some(policy) = policy
             && policy.action.as_ref().is_some_and(|action| action.target == target)
         {
             let record = self.state.records.entry(policy.name.clone()).or_default();
             record.record_effect(effect);
+            // Consecutive failures would cause a backoff.
             record.failures_in_a_row = 0;
         }
         Some(FoldChange::EffectSettled { target, seq, plan: newest.digest(), effect })

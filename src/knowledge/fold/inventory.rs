@@ -140,14 +140,14 @@ impl Inventory {
         now: UnixMillis,
     ) {
         let Some(pattern) = genesis.pattern(&list.pattern) else { return };
-        let known = self.patterns.entry(list.pattern.clone()).or_default();
-        let earlier = known.lists.get(&signer);
+        let inventory = self.patterns.entry(list.pattern.clone()).or_default();
+        let earlier = inventory.lists.get(&signer);
         if earlier.is_some_and(|earlier| earlier.signed_at >= list.at) {
             return;
         }
-        let members = genesis.members(pattern.name()).count();
+        let member_count = genesis.members(pattern.name()).count();
         // An engine without any objects may only be hiding them, so such a list must retire no member.
-        let empty_error = (list.listed == 0 && members > 0).then(|| EMPTY_LIST.to_owned());
+        let empty_error = (list.listed == 0 && member_count > 0).then(|| EMPTY_LIST.to_owned());
         let mut stored = AgentList {
             signed_at: list.at,
             logged_at: now,
@@ -155,6 +155,7 @@ impl Inventory {
             ..AgentList::default()
         };
         if stored.error.is_none() {
+            // A member's time as missing continues only from a recent list without an error.
             let earlier = earlier.filter(|earlier| earlier.is_live(now) && earlier.error.is_none());
             let is_member =
                 |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(pattern.name());
@@ -162,12 +163,12 @@ impl Inventory {
                 let since = earlier.and_then(|earlier| earlier.missing.get(&id)).copied();
                 stored.missing.insert(id, since.unwrap_or(now));
             }
-            known.last_missing = stored.missing.keys().cloned().collect();
+            inventory.last_missing = stored.missing.keys().cloned().collect();
             stored.skipped = list.skipped;
-            let capacity = (pattern.max_members as usize).saturating_sub(members);
-            known.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
+            let capacity = (pattern.max_members as usize).saturating_sub(member_count);
+            inventory.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
         }
-        known.lists.insert(signer, stored);
+        inventory.lists.insert(signer, stored);
     }
 
     /// Returns whether the members may change now (FOLD-M6). A report may name the selection from when its window
@@ -211,11 +212,12 @@ impl Inventory {
         pattern: &Pattern,
         genesis: &Genesis,
     ) -> BTreeMap<TargetId, Target> {
-        let Some(known) = self.patterns.get_mut(pattern.name()) else { return BTreeMap::new() };
+        let Some(inventory) = self.patterns.get_mut(pattern.name()) else { return BTreeMap::new() };
         let objects =
-            Vec::from_iter(known.lists.values_mut().flat_map(|list| std::mem::take(&mut list.joining)));
+            Vec::from_iter(inventory.lists.values_mut().flat_map(|list| std::mem::take(&mut list.joining)));
+        // A target may have taken an object's name since the object was listed.
         let new = objects.iter().filter(|object| new_target_id(object, pattern, genesis).is_some());
-        let members = new.filter_map(|object| known.admit(object, pattern, genesis).ok());
+        let members = new.filter_map(|object| inventory.admit(object, pattern, genesis).ok());
         members.map(|member| (member.id.clone(), member)).collect()
     }
 
@@ -227,16 +229,17 @@ impl Inventory {
 
     /// Remembers a target that is being removed, in place of the oldest one that restrains nothing (FOLD-M7).
     pub(super) fn remember(&mut self, member: &Target, history: RecentHistory, now: UnixMillis) {
+        // A row (a target that the policy file declares) keeps less history than a pattern's member.
         let kept = if member.pattern().is_some() { Some(history) } else { history.for_row() };
         let Some(history) = kept else { return };
-        let known = self.patterns.entry(member.pattern().unwrap_or(ROWS).to_owned()).or_default();
+        let inventory = self.patterns.entry(member.pattern().unwrap_or(ROWS).to_owned()).or_default();
         let retired = RetiredMember { at: now, first_state: member.kind.initial_state(), history };
-        known.retired.insert(member.id.clone(), retired);
-        if known.retired.len() > MAX_REMEMBERED
+        inventory.retired.insert(member.id.clone(), retired);
+        if inventory.retired.len() > MAX_REMEMBERED
             && let Some((id, _)) =
-                known.retired.iter().min_by_key(|(_, member)| (member.is_binding(now), member.at))
+                inventory.retired.iter().min_by_key(|(_, member)| (member.is_binding(now), member.at))
         {
-            known.retired.remove(&id.clone());
+            inventory.retired.remove(&id.clone());
         }
     }
 
@@ -253,15 +256,15 @@ impl Inventory {
         is_bound: impl Fn(&str, KeyId) -> bool,
         now: UnixMillis,
     ) {
-        self.patterns.retain(|name, known| {
-            known.retired.retain(|_, member| now.since(member.at) < REMEMBER_FOR);
+        self.patterns.retain(|name, inventory| {
+            inventory.retired.retain(|_, member| now.since(member.at) < REMEMBER_FOR);
             let is_member = |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(name);
-            known.last_missing.retain(is_member);
-            known.lists.retain(|key, list| {
+            inventory.last_missing.retain(is_member);
+            inventory.lists.retain(|key, list| {
                 list.missing.retain(|id, _| is_member(id));
                 genesis.pattern(name).is_some() && is_bound(name, *key)
             });
-            genesis.pattern(name).is_some() || !known.retired.is_empty()
+            genesis.pattern(name).is_some() || !inventory.retired.is_empty()
         });
     }
 
@@ -274,7 +277,8 @@ impl Inventory {
 }
 
 impl PatternInventory {
-    /// Adds each new object to those that `list` lets join, or to those that it skips.
+    /// Adds each new object to `list.joining`, or to `list.skipped` with the reason. At most `capacity`
+    /// objects may join.
     fn sort_new_objects(
         &self,
         objects: Vec<ListedObject>,
@@ -283,10 +287,10 @@ impl PatternInventory {
         genesis: &Genesis,
         list: &mut AgentList,
     ) {
-        let mut seen = BTreeSet::new();
+        let mut handled_ids = BTreeSet::new();
         for object in objects {
             let Some(id) = new_target_id(&object, pattern, genesis) else { continue };
-            if !seen.insert(id.clone()) {
+            if !handled_ids.insert(id.clone()) {
                 continue;
             }
             match self.admit(&object, pattern, genesis) {

@@ -19,11 +19,13 @@ pub(super) fn place_targets(
     current: &[Target],
     mut wanted: BTreeMap<TargetId, Target>,
 ) -> Result<Genesis, GenesisError> {
+    // A target that is no longer wanted leaves a tombstone, so that the others keep their indexes.
     let mut placed = Vec::from_iter(
-        current.iter().map(|known| wanted.remove(&known.id).unwrap_or_else(|| known.tombstone())),
+        current.iter().map(|existing| wanted.remove(&existing.id).unwrap_or_else(|| existing.tombstone())),
     );
     let mut new = wanted.into_values();
     let is_vacant = |target: &Target| target.kind == TargetKind::Removed;
+    // A slot that this change vacates is not reused yet, because its target's plan must still be settled.
     let vacant = placed.iter_mut().zip(current).filter(|(slot, before)| is_vacant(slot) && is_vacant(before));
     for ((slot, _), target) in vacant.zip(&mut new) {
         *slot = target;
@@ -38,7 +40,8 @@ pub(super) fn present_targets_by_id(genesis: &Genesis) -> BTreeMap<TargetId, Tar
     genesis.present_targets().map(|(_, target)| (target.id.clone(), target.clone())).collect()
 }
 
-/// Returns what owners have `signed`, together with the targets of `current` that are members under it (FOLD-M9).
+/// Returns the configuration that owners have `signed`, plus the targets of `current` that are members of its
+/// patterns (FOLD-M9). A row is a target that the signed configuration declares itself.
 pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<Genesis, OperatorRefusal> {
     for (_, row) in signed.present_targets() {
         if let Some(target) = current.target(&row.id) {
@@ -60,7 +63,9 @@ pub fn preview_members(file: &Genesis, current: &Genesis) -> Genesis {
     file.with_targets(targets.collect()).unwrap_or_else(|_| file.clone())
 }
 
-/// Returns the targets of `current` that have no row in `signed` and fit one of its patterns, as its members.
+/// Returns the targets of `current` that `signed` does not declare but covers with a pattern, redefined as
+/// members of that pattern. A target is omitted if `may_own` rejects it, or if it could not join as a new
+/// member.
 fn members_under(signed: &Genesis, current: &Genesis, may_own: fn(&Pattern, &Target) -> bool) -> Vec<Target> {
     let mut by_pattern: BTreeMap<&str, Vec<Target>> = BTreeMap::new();
     for (_, target) in current.present_targets().filter(|(_, target)| signed.target(&target.id).is_none()) {

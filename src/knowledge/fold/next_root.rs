@@ -35,10 +35,15 @@ pub fn check_root_may_be_ordered(next: &VerifiedRoot, parties: EpochContext<'_>)
     if next.root().standby {
         return Err(RootRefusal::STANDBY_TOO_SOON);
     }
-    let is_known = rules.orders_roots_without_acceptance() && next.root().rules == Some(rules.number());
+    let needs_no_confirmation =
+        rules.orders_roots_without_acceptance() && next.root().rules == Some(rules.number());
     let got = next.count_accepting_replicas(committee);
     let needed = committee.size().quorum();
-    if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
+    if needs_no_confirmation || got >= needed {
+        Ok(())
+    } else {
+        Err(RootRefusal::TooFewAccept { got, needed })
+    }
 }
 
 /// Runs the checks on a new root that need no replicated state: enough current replicas must remain in its
@@ -57,8 +62,9 @@ pub fn check_succession(
     // Without this exception, a single-replica cluster could not grow.
     let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
     // After a lost quorum, one remaining replica with the state must be enough.
-    let is_lost = root.recovery.is_some() && stay > 0;
-    if stay < size.quorum() && !grows_by_one && !is_lost {
+    let is_recovery = root.recovery.is_some() && stay > 0;
+    // The next epoch must be able to start without the replicas that have never taken part.
+    if stay < size.quorum() && !grows_by_one && !is_recovery {
         return Err(RootRefusal::TooFewStay { stay, needed: size.quorum() });
     }
     if root.not_after < now.unwrap_or_default().plus(MIN_REMAINING_VALIDITY) {
@@ -81,6 +87,8 @@ pub fn verify_next_root(
     let next = VerifiedRoot::verify_successor(before, envelope)
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
+
+    // The rules version never decreases, and this program must support it.
     let least = genesis.rules;
     let asked = next.root().rules.unwrap_or_default();
     let rules = Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
@@ -88,13 +96,15 @@ pub fn verify_next_root(
         least: least.number(),
         newest: Rules::NEWEST.number(),
     })?;
-    let in_force = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
-    let begun = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
-    if !genesis.rules.roots_change_parameters() && begun.parameters != genesis.parameters {
+    let conflicts_with_configuration = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
+    let next_genesis = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
+    if !genesis.rules.roots_change_parameters() && next_genesis.parameters != genesis.parameters {
         return Err(RootRefusal::ParametersTooSoon);
     }
-    begun.check().map_err(|error| in_force(&error))?;
-    next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
+    next_genesis.check().map_err(|error| conflicts_with_configuration(&error))?;
+    next.check_current_genesis(genesis).map_err(|error| conflicts_with_configuration(&error))?;
+
+    // Since rules 3, each target must keep an operator who can stop and resume it.
     if rules.authenticates_by_key() {
         // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
         let is_urgent = next.root().standby || next.root().recovery.is_some();
@@ -103,7 +113,7 @@ pub fn verify_next_root(
         let no_keys = BTreeSet::new();
         let suspended = if next.root().standby { &no_keys } else { operations.suspended_keys() };
         check_targets_stay_controlled(before, genesis, next.operators(), suspended)
-            .map_err(|error| in_force(&error))?;
+            .map_err(|error| conflicts_with_configuration(&error))?;
     }
     check_agent_keys_have_no_role(&next, genesis, operations)?;
     Ok(next)

@@ -80,6 +80,7 @@ impl EvidenceLog {
     pub(super) fn is_valid(&self, committee: &Committee) -> bool {
         let is_within_limit =
             self.proofs.values().all(|proofs| (1..=MAX_PROOFS_PER_KIND).contains(&proofs.len()));
+        // The stored offender, kind, subject and digest must be those that the evidence proves.
         is_within_limit
             && self.iter().all(|proven| {
                 let ProvenOffence { offender, kind, slot, proof } = proven;

@@ -177,6 +177,8 @@ pub(super) fn check_supported_by_rules(
         | OperatorAction::Approve { .. }
         | OperatorAction::Reject { .. } => false,
     };
+
+    // Use the parse error of a program that predates the action, so that all replicas refuse alike.
     if is_unknown_action {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
@@ -195,6 +197,8 @@ pub(super) fn check_supported_by_rules(
     if rules.reconfigures_within_an_epoch() {
         return Ok(());
     }
+
+    // Under rules 1, a change can contain only policies.
     let field = if targets.is_some() {
         "targets"
     } else if sources.is_some() {
@@ -318,6 +322,8 @@ impl OperatorState {
         check_supported_by_rules(request, parties.genesis.rules)?;
         check_rights(request, &self.suspended, parties)?;
         let operator = request.operator();
+
+        // FOLD-O22: a suspension may be signed in advance, so its counter is ignored.
         if !matches!(request.request().request, OperatorAction::Suspend { .. }) {
             self.check_counter(request)?;
         }
@@ -356,12 +362,13 @@ impl OperatorState {
     }
 
     /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A vote for an action on
-    /// replicas and a request about a proposal are decided and applied by the caller, whose result is `verdict`.
+    /// replicas and a request about a proposal are decided and applied by the caller, whose result is
+    /// `callers_result`. `has_plan` returns whether the target at an index has a logged plan.
     pub(super) fn apply_request(
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
-        verdict: Result<(), OperatorRefusal>,
+        callers_result: Result<(), OperatorRefusal>,
         now: Option<UnixMillis>,
         cycle: CycleNumber,
         has_plan: impl Fn(usize) -> bool,
@@ -369,15 +376,16 @@ impl OperatorState {
         check_rights(request, &self.suspended, parties)?;
         let signed = request.request();
         if matches!(signed.request, OperatorAction::Suspend { .. }) {
-            // FOLD-O22: the counter and the expiry of a suspension are ignored.
-            return self.apply_action(request, parties, verdict, now, cycle, has_plan);
+            // FOLD-O22: a suspension may be signed in advance, so its counter and expiry are ignored.
+            return self.apply_action(request, parties, callers_result, now, cycle, has_plan);
         }
         self.check_counter(request)?;
 
         if now.is_some_and(|now| now > signed.expires_at) {
-            return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
+            // FOLD-O2: a replica must not be able to withhold a request and submit it much later.
+            return Err(OperatorRefusal::Expired(signed.expires_at));
         }
-        let result = self.apply_action(request, parties, verdict, now, cycle, has_plan);
+        let result = self.apply_action(request, parties, callers_result, now, cycle, has_plan);
         // FOLD-O2: a refused action also consumes the counter, so that it can never be replayed.
         let newest = NewestOperatorRequest {
             counter: signed.counter,
@@ -388,12 +396,13 @@ impl OperatorState {
         result
     }
 
-    /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18).
+    /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18). For a vote or a
+    /// request about a proposal, it only passes on `callers_result`.
     fn apply_action(
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
-        verdict: Result<(), OperatorRefusal>,
+        callers_result: Result<(), OperatorRefusal>,
         now: Option<UnixMillis>,
         cycle: CycleNumber,
         has_plan: impl Fn(usize) -> bool,
@@ -405,7 +414,8 @@ impl OperatorState {
                 self.stop(request, parties, targets, *mode, now, &StopDetails::default())
             }
             OperatorAction::StopWithDetails { targets, mode, reason, lasts } => {
-                // FOLD-O26: right after an outage, the agreed time is still that of the outage's start.
+                // FOLD-O26: right after an outage, the agreed time is still that of the outage's start. So
+                // the stop starts no earlier than the signing time that the request's expiry implies.
                 let start = now.unwrap_or_default().max(signed.expires_at.minus(REQUEST_LIFETIME));
                 let until = lasts.map(|lasts| start.plus(lasts));
                 self.stop(
@@ -440,14 +450,15 @@ impl OperatorState {
                 self.sign_change(request, &asked, parties, now)
             }
             OperatorAction::Conduct { .. } | OperatorAction::Proposal { .. } => {
-                verdict.map(|()| RequestEffects::default())
+                callers_result.map(|()| RequestEffects::default())
             }
             OperatorAction::Relearn { targets } => {
                 check_pools_are_scaled(targets, parties.genesis).map(|()| RequestEffects::default())
             }
             OperatorAction::Suspend { keyid } => {
                 self.suspended.insert(*keyid);
-                self.retain_pending_signatures(|key| key != *keyid); // FOLD-O23
+                // FOLD-O23: the key may be compromised, so its pending signatures no longer count.
+                self.retain_pending_signatures(|key| key != *keyid);
                 Ok(RequestEffects::default())
             }
             OperatorAction::WithdrawPolicies {} => {
@@ -503,9 +514,14 @@ impl OperatorState {
         let stopped = present
             .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
             .map(|(_, target)| &target.id);
-        let removed = self.removed.0.keys().filter(|id| wanted.genesis.pattern_for_stand_in(id).is_none());
-        let kept = stopped.chain(removed).filter(|id| wanted.genesis.target_index(id).is_none());
-        if parties.genesis.rules.keeps_stops_by_name() && kept.count() > MAX_REMOVED_STOPPED_TARGETS {
+        // An entry for a pattern that stays holds the stops of its future members, and is not a target.
+        let already_removed =
+            self.removed.0.keys().filter(|id| wanted.genesis.pattern_for_stand_in(id).is_none());
+        let removed_with_stops =
+            stopped.chain(already_removed).filter(|id| wanted.genesis.target_index(id).is_none());
+        if parties.genesis.rules.keeps_stops_by_name()
+            && removed_with_stops.count() > MAX_REMOVED_STOPPED_TARGETS
+        {
             return Err(OperatorRefusal::BadTargets(format!(
                 "a removed target keeps its stops, and at most {MAX_REMOVED_STOPPED_TARGETS} can; resume some of the \
                  stopped targets first, including removed ones"
@@ -524,6 +540,8 @@ impl OperatorState {
         }
     }
 
+    /// Records the operator's stop on the selected targets. A stop of all targets is also kept for targets
+    /// that are added later.
     fn stop(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -534,28 +552,30 @@ impl OperatorState {
         details: &StopDetails,
     ) -> Result<RequestEffects, OperatorRefusal> {
         let indices = target_indexes(targets, request.operator(), parties)?;
-        let by = request.operator().key.id();
-        let stop = |controls: &mut TargetControls| {
-            controls.stop(by, mode, request.request().counter, now, details.clone());
+        let signer = request.operator().key.id();
+        let add_stop = |controls: &mut TargetControls| {
+            controls.stop(signer, mode, request.request().counter, now, details.clone());
         };
         for index in &indices {
             if let Some(controls) = self.target_mut(*index) {
-                stop(controls);
+                add_stop(controls);
             }
         }
         // FOLD-M8: a stop of all targets also applies to the members and rows that are added later.
         let stops_all = matches!(targets, TargetSelection::All(_));
         if stops_all {
             for pattern in parties.genesis.patterns() {
-                if parties.operators.scope_of(by).overlaps(pattern.name()) {
-                    self.removed.stop_future_members(pattern, parties.genesis.rules, stop);
+                if parties.operators.scope_of(signer).overlaps(pattern.name()) {
+                    self.removed.stop_future_members(pattern, parties.genesis.rules, add_stop);
                 }
             }
         }
+
+        // Under rules 4, targets and patterns that a later signed change adds inherit the stop too.
         if stops_all && parties.genesis.rules.has_patterns() {
             let inherited =
                 OperatorStop { mode: mode.mode(), since: now, counter: request.request().counter };
-            self.stops_of_all.record(by, inherited, details);
+            self.stops_of_all.record(signer, inherited, details);
         }
         Ok(RequestEffects::for_targets(indices))
     }
@@ -573,6 +593,7 @@ impl OperatorState {
             .filter(|(_, stop)| stop.until.is_some_and(|until| until <= now))
             .map(|(by, _)| *by)
             .collect();
+        // `target_mut` copies controls that are shared, so call it only if there is a change.
         if !ended.is_empty()
             && let Some(controls) = self.target_mut(index)
         {
@@ -647,6 +668,7 @@ impl OperatorState {
         let newest = self.newest.get(&request.operator().key.id());
         let last = newest.map_or(0, |newest| newest.counter);
         let most = last.saturating_add(MAX_COUNTER_JUMP);
+        // Clients send a request to several replicas, so a second copy gets a refusal of its own.
         if let Some(newest) = newest
             && newest.digest == request.digest()
         {

@@ -120,9 +120,11 @@ impl PolicySignatures {
         now: Option<UnixMillis>,
     ) -> Option<BTreeMap<KeyId, Digest>> {
         self.waiting.insert(by, signature); // FOLD-O14: it replaces the operator's earlier signature.
-        self.waiting.retain(|_, other| now.is_none_or(|now| now <= other.until)); // FOLD-O14
-        let alike = self.waiting.iter().filter(|(_, other)| other.policies == signature.policies);
-        let requests: BTreeMap<KeyId, Digest> = alike.map(|(key, other)| (*key, other.request)).collect();
+        // FOLD-O14: expired signatures no longer count.
+        self.waiting.retain(|_, other| now.is_none_or(|now| now <= other.until));
+        let for_same_change = self.waiting.iter().filter(|(_, other)| other.policies == signature.policies);
+        let requests: BTreeMap<KeyId, Digest> =
+            for_same_change.map(|(key, other)| (*key, other.request)).collect();
         let signers = requests.keys().filter_map(|key| parties.operators.find_by_key(*key));
         let owners: BTreeSet<&str> = signers.map(|operator| operator.owner.as_str()).collect();
         if !has_enough_owners(&owners, &wanted.required_owners, parties) {
@@ -214,19 +216,24 @@ pub fn requested_change_digest(
     in_force: &Genesis,
 ) -> Digest {
     let wanted = wanted.without_members();
-    let mut policies = wanted.policies_digest();
+    let mut policies_digest = wanted.policies_digest();
+
+    // Each optional part is hashed only if it is used, so that changes without it keep the digest of earlier
+    // rules.
     if !wanted.templates().is_empty() {
-        policies = Digest::of_value(&(policies, &wanted.policies));
+        policies_digest = Digest::of_value(&(policies_digest, &wanted.policies));
     }
     if targets.is_none() && sources.is_none() && times.is_none() {
-        return policies;
+        return policies_digest;
     }
+
+    // Pair each requested value with the one that it replaces.
     let current = in_force.signed_targets();
     let targets = targets.map(|targets| targets.pair_with_current(&current));
     let relays = sources.map(|change| (&in_force.relays, &change.relays));
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
-    let digest = Digest::of_value(&(policies, targets, sources, times));
+    let digest = Digest::of_value(&(policies_digest, targets, sources, times));
     match relays {
         Some((before, after)) if !before.is_empty() || !after.is_empty() => {
             Digest::of_value(&(digest, (before, after)))
@@ -250,6 +257,7 @@ pub(super) fn validate_change(
     parties: EpochContext<'_>,
     suspended: &BTreeSet<KeyId>,
 ) -> Result<ValidatedChange, OperatorRefusal> {
+    // Members come and go without signatures, so validate without them and add them back afterwards.
     let signed = parties.genesis.without_members();
     let mut wanted = validate_signed_change(change, EpochContext { genesis: &signed, ..parties }, suspended)?;
     if !signed.patterns().is_empty() || !wanted.genesis.patterns().is_empty() {
@@ -258,7 +266,8 @@ pub(super) fn validate_change(
     Ok(wanted)
 }
 
-/// Validates a change against a genesis without members.
+/// Validates a change against a genesis without members. Returns the resulting genesis, the change's digest,
+/// and the owners that must sign.
 fn validate_signed_change(
     change: &RequestedChange<'_>,
     parties: EpochContext<'_>,
@@ -270,6 +279,8 @@ fn validate_signed_change(
     if in_force != current_digest {
         return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: current_digest });
     }
+
+    // Apply each requested part, and collect the owners that it affects.
     let mut changed = genesis.clone();
     let mut required_owners = RequiredOwners::default();
     if let Some(change) = targets {
@@ -292,18 +303,20 @@ fn validate_signed_change(
             .extend(governance.owners_of_changed_proposers(&genesis.governance, &changed.targets));
         changed.governance = governance.clone();
     }
-    let missing = || {
+    let unknown_kept_policy = || {
         OperatorRefusal::BadPolicies(
             "the request asks to keep a policy unchanged, but that policy is not among the current \
                  policies"
                 .to_owned(),
         )
     };
-    let policies = list.resolve(&genesis.declared_policies()).ok_or_else(missing)?;
+    let policies = list.resolve(&genesis.declared_policies()).ok_or_else(unknown_kept_policy)?;
     let checked =
         changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
     let changed = checked.map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     required_owners.of_wider.extend(owners_of_affected_patterns(genesis, &changed));
+
+    // A stand-in is a placeholder target for a pattern, so the check also covers future members.
     let with_stand_ins = changed.with_stand_ins();
     operators
         .check_approvals(&with_stand_ins, &with_stand_ins.policies)
@@ -320,7 +333,7 @@ fn validate_signed_change(
         return Err(OperatorRefusal::NothingChanges);
     }
     if changes_policies || times.is_some() {
-        // The owners of the affected targets cannot adopt such a change alone.
+        // The owners of tightened targets may adopt a change alone only if it changes nothing else.
         required_owners.of_narrower.clear();
     }
     let digest =
@@ -361,16 +374,16 @@ fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), 
     for pattern in &wanted.patterns {
         let is_key_taken =
             || operators.is_operator_or_owner(&pattern.agent) || committee.index_of(&pattern.agent).is_some();
-        let why = match genesis.pattern(pattern.name()) {
-            Some(known) => pattern.check_replaces(known).err(),
+        let problem = match genesis.pattern(pattern.name()) {
+            Some(current) => pattern.check_replaces(current).err(),
             None if is_key_taken() => {
                 Some("its agent uses a replica, owner or operator key; give it a separate key")
             }
             None => None,
         };
-        if let Some(why) = why {
+        if let Some(problem) = problem {
             return Err(OperatorRefusal::BadPolicies(format!(
-                "pattern {}: {why}",
+                "pattern {}: {problem}",
                 pattern.name().escape_debug()
             )));
         }
@@ -402,6 +415,8 @@ fn validate_target_change(
 ) -> Result<Vec<Target>, OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     let before = change.targets.current_definitions_digest(&genesis.targets);
+
+    // The signer must have seen the definitions that the change replaces.
     if change.before != before {
         return Err(OperatorRefusal::OtherTargets { named: change.before, in_force: before });
     }
@@ -420,6 +435,8 @@ fn validate_target_change(
             return refused("its agent uses a replica, owner or operator key; give it a separate key");
         }
     }
+
+    // Validate the targets alone, in a genesis without sources or policies.
     let changed = Genesis::new(genesis.rules, genesis.parameters, targets, Vec::new());
     changed.check().map_err(|error| OperatorRefusal::BadTargets(error.to_string()))?;
     if changed.targets == genesis.targets {
@@ -435,6 +452,8 @@ fn validate_source_change(
 ) -> Result<Vec<BoundSource>, OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     let before = SourceChange::digest_in_force(genesis);
+
+    // The signer must have seen the sources that the change replaces.
     if change.before != before {
         return Err(OperatorRefusal::OtherSources { named: change.before, in_force: before });
     }
@@ -445,6 +464,8 @@ fn validate_source_change(
             "source {id}: no operator acts for its owner {owner:?}"
         )));
     }
+
+    // A relay's key must have no other role.
     let is_taken =
         |key: PublicKey| operators.is_operator_or_owner(&key) || committee.index_of(&key).is_some();
     if let Some(relay) =
@@ -453,6 +474,8 @@ fn validate_source_change(
         let error = GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() };
         return Err(OperatorRefusal::BadSources(error.to_string()));
     }
+
+    // Validate the sources and relays alone, in a genesis without targets or policies.
     let changed = Genesis {
         relays: change.relays.clone(),
         ..Genesis::new(genesis.rules, genesis.parameters, Vec::new(), sources)
@@ -467,6 +490,7 @@ fn validate_source_change(
 /// Validates a change of timing parameters, and returns the resulting parameters (FOLD-O17).
 fn validate_timing_change(change: &TimingChange, genesis: &Genesis) -> Result<Parameters, OperatorRefusal> {
     let before = Digest::of_value(&genesis.parameters);
+    // The signer must have seen the parameters that the change replaces.
     if change.before != before {
         return Err(OperatorRefusal::OtherTimes { named: change.before, in_force: before });
     }

@@ -74,7 +74,8 @@ impl ProposalBook {
         self.iter().filter(|proposal| proposal.author.keyid == author && !is_finished(proposal)).count()
     }
 
-    /// Drops the oldest finished proposals. `may_be_applied` marks those whose plan may be in force.
+    /// Drops the oldest finished proposals beyond the limits for each author and in total. A proposal for
+    /// which `may_be_applied` returns true is always kept, because its plan may be in force.
     pub(super) fn drop_old(&mut self, may_be_applied: impl Fn(&Proposal) -> bool) {
         let finished = self.iter().filter(|proposal| is_finished(proposal) && !may_be_applied(proposal));
         let newest_last: BTreeSet<_> =

@@ -73,16 +73,19 @@ impl Provenance {
         self.changes.pop();
     }
 
+    /// Records a newly logged plan as the target's newest change.
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
         self.obsolete = None;
+        // Remember whose pause a resume ends, because a rollback of the resume restores that pause.
         if plan.reason != PlanReason::Rollback {
             let resumes = plan.desired == DesiredState::Running {};
             self.resumed_pause = if resumes { self.paused_by.clone() } else { None };
         }
         if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
-            // The oldest is the only one that may have a receipt.
+            // Drop the second oldest. The oldest may have a receipt, and so be the plan in force.
             self.changes.remove(1);
         }
+        // Most targets have one or two entries, so avoid spare capacity.
         self.changes.reserve_exact(1);
         self.changes.push(LoggedChange {
             seq: plan.seq,
@@ -109,6 +112,7 @@ impl Provenance {
 
     /// Records a receipt whose state has become the target's state.
     pub(super) fn record_receipt(&mut self, receipt: &Receipt) {
+        // The receipt shows that older plans are no longer in force.
         self.changes.retain(|change| change.seq >= receipt.seq);
         let Some(change) = self.changes.first_mut().filter(|change| change.seq == receipt.seq) else {
             return;

@@ -117,6 +117,8 @@ pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = Indica
     });
     let readers = policies.map(|policy| (policy, 0)).chain(additional);
     genesis.indicators().zip(readers).map(|(indicator, (policy, position))| {
+        // The series that measures a pool's work is converted to seconds (READ-5). It is never the main
+        // indicator, which has position 0.
         let is_work_in_seconds = position > 0
             && genesis.rules.reads_work_in_seconds()
             && JobSeries::Work.position_in(&policy.job_series()) == Some(position);
@@ -144,8 +146,10 @@ const fn awaited_silence(condition: &Condition) -> Option<Silence> {
     }
 }
 
+/// Selects which of a counter's increases the policy reads.
 fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
     match policy.condition {
+        // One window's value is compared, so it must include senders that export in other windows.
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
             IncreaseMode::Newest
         }
@@ -155,12 +159,14 @@ fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
         {
             IncreaseMode::Newest
         }
-        // Only the detectors that compare two series add up their increases.
+        // A detector on one series also compares single values. One that compares two series adds up their
+        // increases, so it must count each increase once.
         Condition::Detection { .. }
             if rules.tracks_senders() && policy.condition.additional_indicators().is_empty() =>
         {
             IncreaseMode::Newest
         }
+        // These models need events per unit of time.
         Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => IncreaseMode::Rate,
         Condition::Threshold { .. }
         | Condition::Expression { .. }
@@ -257,19 +263,22 @@ impl IndicatorHistory {
 
     /// Returns how the indicator is read in `window`, under rules 4.
     pub(super) fn query(&self, usage: IndicatorUsage, window: WindowIndex, length: Millis) -> Query {
-        let sampled = self.values.back().map_or(window.start(length), |last| last.window.end_time(length));
-        let period = window.end_time(length).since(sampled);
+        let last_sampled_at =
+            self.values.back().map_or(window.start(length), |last| last.window.end_time(length));
+        let since_last_sample = window.end_time(length).since(last_sampled_at);
         Query {
             increases: usage.increases,
+            // A rate is converted to the increase since the last value. The other modes use no period.
             period: match usage.increases {
-                IncreaseMode::Rate | IncreaseMode::Seconds { .. } => period,
+                IncreaseMode::Rate | IncreaseMode::Seconds { .. } => since_last_sample,
                 IncreaseMode::InWindow | IncreaseMode::Newest => Millis::ZERO,
             },
             needs_sample: usage.silence == Some(Silence::NoSamples),
         }
     }
 
-    /// Returns the reading for a closed window and updates the history, under rules 4 (FOLD-R9).
+    /// Returns the reading for a closed window and updates the history, under rules 4 (FOLD-R9). The reading
+    /// is a fresh value, a value held from an earlier window, silence, or unknown.
     pub(super) fn read(
         &mut self,
         window: WindowIndex,
@@ -278,36 +287,43 @@ impl IndicatorHistory {
         usage: IndicatorUsage,
         parameters: &Parameters,
     ) -> IndicatorReading {
-        let describes_values = usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some();
+        let is_mean_or_quantile = usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some();
         if finality == Finality::Confirmed {
             self.record_interval(merged, parameters);
-            if describes_values {
+            if is_mean_or_quantile {
                 self.record_origin(merged);
             }
         }
         let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
         let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
-        let last_value = last.map(|(value, since)| IndicatorReading::Held { value, since });
-        let counts_once = usage.statistic == Statistic::Increase && usage.increases != IncreaseMode::Newest;
+        let held_reading = last.map(|(value, since)| IndicatorReading::Held { value, since });
+        let is_counted_once =
+            usage.statistic == Statistic::Increase && usage.increases != IncreaseMode::Newest;
+
+        // `None` means that the indicator is silent.
         let reading = match merged.outcome {
             MergeOutcome::Unknown => Some(IndicatorReading::Unknown),
             MergeOutcome::Value(value) if merged.is_sampled => Some(IndicatorReading::Fresh(value)),
-            MergeOutcome::Value(_) if counts_once => last_value,
+            // These increases count only in the window of their export, so there is no new value.
+            MergeOutcome::Value(_) if is_counted_once => held_reading,
             MergeOutcome::Value(value) => {
                 let since = last.map_or(window.start(parameters.window), |(_, since)| since);
                 Some(IndicatorReading::Held { value, since })
             }
+            // A policy that waits for silence holds the last value until a sample is overdue: after 1.5 usual
+            // intervals, or after the interval that the policy states.
             MergeOutcome::NoSamples if usage.silence.is_some() => {
                 let usual = self.usual_interval(usage, parameters);
-                let is_due = |age: Millis| {
+                let is_overdue = |age: Millis| {
                     age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
                 };
-                if age.is_some_and(|age| !is_due(age)) { last_value } else { None }
+                if age.is_some_and(|age| !is_overdue(age)) { held_reading } else { None }
             }
             MergeOutcome::NoSamples => {
-                // A histogram that is exported without new values has no mean or quantile.
-                let is_idle_histogram = describes_values && merged.interval.is_some();
-                if is_idle_histogram && age <= Some(parameters.longest_hold) { last_value } else { None }
+                // A histogram that is exported without new values has no mean or quantile, but is not silent.
+                // So its last value is held for a limited time.
+                let is_idle_histogram = is_mean_or_quantile && merged.interval.is_some();
+                if is_idle_histogram && age <= Some(parameters.longest_hold) { held_reading } else { None }
             }
         };
         let reading = reading.unwrap_or_else(|| {
@@ -324,10 +340,14 @@ impl IndicatorHistory {
         reading
     }
 
+    /// Records which kind of series a mean or quantile comes from, which shows whether a missing value is a
+    /// loss (FOLD-R14).
     fn record_origin(&mut self, merged: &MergedIndicator) {
         self.origin = match merged.outcome {
             MergeOutcome::Value(_) if merged.is_level => ValueOrigin::Level,
+            // A known export interval shows that the histogram is exported regularly.
             MergeOutcome::Value(_) if merged.interval > Some(Millis::ZERO) => ValueOrigin::BusyHistogram,
+            // The histogram was exported without new values, so it has values only while there are events.
             MergeOutcome::NoSamples
                 if merged.interval.is_some() && self.origin == ValueOrigin::BusyHistogram =>
             {
@@ -341,31 +361,35 @@ impl IndicatorHistory {
     /// slowest sender expires first.
     fn record_interval(&mut self, merged: &MergedIndicator, parameters: &Parameters) {
         let Some(stated) = merged.interval else { return };
-        let known = self.learned_interval();
+        let learned = self.learned_interval();
         let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
+        // A stated interval of zero means that no sender has a known one.
         let interval = if stated > Millis::ZERO {
-            if merged.is_sampled { stated } else { stated.max(known) }
-        } else if is_complete && merged.is_sampled && known > Millis::ZERO {
+            if merged.is_sampled { stated } else { stated.max(learned) }
+        } else if is_complete && merged.is_sampled && learned > Millis::ZERO {
             // The regular senders have ended, and their successors may be slower.
-            known.max(longest_export_interval(parameters.longest_hold))
+            learned.max(longest_export_interval(parameters.longest_hold))
         } else {
             return;
         };
+        // Under rules 4, `distances` holds only this one interval.
         self.distances.clear();
         self.distances.push_back(interval.as_millis());
     }
 
     /// Returns the interval in which silence is measured, or zero if it is not known yet (FOLD-R10).
     fn usual_interval(&self, usage: IndicatorUsage, parameters: &Parameters) -> Millis {
-        let exports = self.learned_interval();
+        let export_interval = self.learned_interval();
         let times = self.values.iter().map(|value| value.window.start(parameters.window));
         let mut gaps: Vec<Millis> =
             times.clone().zip(times.skip(1)).map(|(one, next)| next.since(one)).collect();
         gaps.sort_unstable();
+
+        // There are at most three gaps, shortest first.
         match (usage.silence, &gaps[..]) {
-            (None, _) => exports,
+            (None, _) => export_interval,
             // Tasks that export once have no interval. Neither have new workers, which may be slower than they look.
-            (Some(_), [_, _, longest]) if exports == Millis::ZERO => {
+            (Some(_), [_, _, longest]) if export_interval == Millis::ZERO => {
                 longest_export_interval(parameters.longest_hold).max(*longest)
             }
             // One long gap after regular exports was an outage. Two show that only tasks are left, or a crash loop.
@@ -374,12 +398,13 @@ impl IndicatorHistory {
             }
             // A counter may rise less often than it is exported. The median ignores the gap of one incident.
             (Some(Silence::NoIncrease), [median] | [median, _] | [_, median, _])
-                if exports > Millis::ZERO =>
+                if export_interval > Millis::ZERO =>
             {
-                exports.max(*median)
+                export_interval.max(*median)
             }
+            // Without a gap and an export interval, it is unknown how often the counter rises.
             (Some(Silence::NoIncrease), _) => Millis::ZERO,
-            (Some(Silence::NoSamples), _) => exports,
+            (Some(Silence::NoSamples), _) => export_interval,
         }
     }
 

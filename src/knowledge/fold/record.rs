@@ -108,7 +108,7 @@ impl TargetRecord {
 
     /// Returns whether the record is consistent with this target and genesis, and within its size limits.
     pub(super) fn is_consistent_with(&self, target: &Target, genesis: &Genesis) -> bool {
-        let is_newest = match &self.newest {
+        let matches_newest_plan = match &self.newest {
             Some(newest) => {
                 let plan = newest.document();
                 plan.target == target.id
@@ -116,12 +116,15 @@ impl TargetRecord {
             }
             None => (self.state.newest_seq, self.state.newest_plan) == (CycleNumber::ZERO, Digest::ZERO),
         };
-        let knows_policy = self.pending.as_ref().is_none_or(|pending| {
+        // Only a proposal's plan can lack a policy.
+        let is_pending_valid = self.pending.as_ref().is_none_or(|pending| {
             pending.policy.map_or(genesis.rules.accepts_proposals(), |index| index < genesis.policies.len())
                 && pending.baseline.len() <= MAX_RECENT_VALUES
         });
-        is_newest
-            && knows_policy
+
+        // `judging` and `changing_until` are derived for each snapshot, and are never stored.
+        matches_newest_plan
+            && is_pending_valid
             && self.answerable.len() <= MAX_PLANS_ACCEPTING_RECEIPTS
             && self.receipt_digests.len() <= MAX_RECEIPT_DIGESTS
             && self.unapplied_rollbacks <= MAX_ROLLBACK_ATTEMPTS
@@ -132,6 +135,8 @@ impl TargetRecord {
             && self.evaluations_are_consistent(target, genesis)
     }
 
+    /// Returns whether the stored results belong to policies that act on this target, and any failed plan is
+    /// the newest one.
     fn evaluations_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
         let acts_here = |name: &String| {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
@@ -140,6 +145,8 @@ impl TargetRecord {
         let newest_as_failed =
             self.newest.as_ref().zip(self.state.failed.as_ref()).map(|(newest, failed)| {
                 let plan = newest.document();
+                // Under rules 4, a failed plan outlasts a change of its policy's timing, which changes the
+                // digest.
                 let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
                 to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
             });
@@ -190,6 +197,7 @@ impl TargetRecord {
             return Some(until);
         }
         let pending = self.pending.as_ref()?;
+        // A plan without a receipt counts only until its deadline, because its agent may be down.
         let is_changing = pending.applied || (pending.may_be_applied(controls) && now < pending.by);
         let is_notice = matches!(target.kind, TargetKind::Notice);
         (is_changing && !is_notice).then_some(pending.by)
@@ -206,7 +214,9 @@ impl TargetRecord {
     ) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
-        let (may_retry, is_attempt) = if rules.derives_modes() {
+        // Under rules 4, a resume ends the retries by using up the attempts. Earlier rules compare the cycle
+        // of the resume with that of the plan.
+        let (may_retry, counts_as_attempt) = if rules.derives_modes() {
             (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS, self.reported >= plan.seq)
         } else {
             (controls.is_some_and(|controls| controls.resumed_in_cycle() < plan.seq), true)
@@ -216,7 +226,8 @@ impl TargetRecord {
             && plan.preconditions.state == self.state.state
             && may_retry
         {
-            self.unapplied_rollbacks += u32::from(is_attempt);
+            self.unapplied_rollbacks += u32::from(counts_as_attempt);
+            // The planner rolls back whichever plan is marked as failed.
             self.state.failed = (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS)
                 .then(|| to_failed_plan(plan, Digest::of_value(policy)));
         }

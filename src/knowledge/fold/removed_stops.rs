@@ -92,7 +92,8 @@ impl RemovedStops {
         }
     }
 
-    /// Applies a stop to the members that a pattern gets from now on.
+    /// Applies a stop to the members that a pattern gets from now on. Such stops are kept like those of a
+    /// removed target, under the ID of the pattern's placeholder target (its stand-in).
     pub(super) fn stop_future_members(
         &mut self,
         pattern: &Pattern,
@@ -127,9 +128,9 @@ impl RemovedStops {
     pub(super) fn lift_ended(&mut self, now: UnixMillis) -> Vec<(TargetId, KeyId)> {
         let mut ended = Vec::new();
         for (target, removed) in &self.0 {
-            let over =
+            let ended_stops =
                 removed.details.iter().filter(|(_, details)| details.until.is_some_and(|until| until <= now));
-            ended.extend(over.map(|(by, _)| (target.clone(), *by)));
+            ended.extend(ended_stops.map(|(by, _)| (target.clone(), *by)));
         }
         for (target, by) in &ended {
             self.lift(target, &BTreeSet::from([*by]));

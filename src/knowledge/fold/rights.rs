@@ -37,6 +37,7 @@ pub(super) fn check_rights(
     let signer = request.operator();
     let action = &request.request().request;
     let (kind, targets): (_, Vec<&TargetId>) = match action {
+        // A suspension needs no scope, but only the key itself or its owner's key may sign it.
         OperatorAction::Suspend { keyid } => {
             let operator = operators.find_by_key(*keyid).ok_or(OperatorRefusal::NotAnOperator(*keyid))?;
             let is_owner = operators.is_owner(signer.key.id()) && signer.owner == operator.owner;
@@ -81,12 +82,14 @@ pub(super) fn check_rights(
         OperatorAction::Conduct { .. } => (RequestKind::Conduct, Vec::new()),
     };
     let scope = operators.scope_of(signer.key.id());
-    let is_for_all = matches!(action.stopped_targets(), Some(TargetSelection::All(_)));
-    let what = if !scope.allows(kind) {
+
+    // A stop of all targets is refused if a limited scope covers none, because it would stop nothing.
+    let stops_all = matches!(action.stopped_targets(), Some(TargetSelection::All(_)));
+    let out_of_scope = if !scope.allows(kind) {
         format!("requests of the kind `{}`", kind.as_str())
     } else if let Some(target) = targets.into_iter().find(|target| !scope.covers(target)) {
         format!("target {target}")
-    } else if is_for_all
+    } else if stops_all
         && scope.targets.is_some()
         && !genesis.present_targets().any(|(_, target)| scope.covers(&target.id))
         && !genesis.patterns().iter().any(|pattern| scope.covers(&pattern.stand_in_id()))
@@ -95,7 +98,11 @@ pub(super) fn check_rights(
     } else {
         return Ok(());
     };
-    Err(OperatorRefusal::OutOfScope { operator: signer.name.clone(), what, scope: scope.to_string() })
+    Err(OperatorRefusal::OutOfScope {
+        operator: signer.name.clone(),
+        what: out_of_scope,
+        scope: scope.to_string(),
+    })
 }
 
 fn named_targets(selection: &TargetSelection) -> Vec<&TargetId> {
@@ -113,6 +120,7 @@ pub(super) fn check_targets_stay_controlled(
     operators: &Operators,
     suspended: &BTreeSet<KeyId>,
 ) -> Result<(), GenesisMismatch> {
+    // A stand-in is a placeholder target for a pattern, so the check also covers future members.
     let before = before.map(|(genesis, operators)| (genesis.with_stand_ins(), operators));
     let was_uncontrolled = |target: &Target| {
         let Some((genesis, operators)) = &before else { return false };

@@ -47,10 +47,13 @@ impl SeriesSelectionHistory {
         if next.digest() == self.current.digest() {
             return;
         }
-        let index = |selector| self.current.selectors().binary_search(selector);
-        let age =
-            |selector| index(selector).map_or(0, |index| MAX_EARLIER_SELECTIONS.min(self.ages[index] + 1));
-        self.ages = next.selectors().iter().map(age).collect();
+        let current_index = |selector| self.current.selectors().binary_search(selector);
+        // A selector's age is the number of consecutive earlier selections that had it, among those that are
+        // kept.
+        let next_age = |selector| {
+            current_index(selector).map_or(0, |index| MAX_EARLIER_SELECTIONS.min(self.ages[index] + 1))
+        };
+        self.ages = next.selectors().iter().map(next_age).collect();
         self.earlier.insert(0, self.current.digest());
         self.earlier.truncate(MAX_EARLIER_SELECTIONS.into());
         self.current = Arc::new(next);

@@ -57,6 +57,8 @@ impl TemplateFailures {
         if !template.policy.acts_on_each_target() {
             return;
         }
+        // Failures are counted separately for each pattern, so that one pattern cannot halt the template for
+        // others.
         let name = match genesis.target(target) {
             Some(known) => known.halt_name(&template.policy.name),
             None => template.policy.name.clone(),
@@ -65,28 +67,29 @@ impl TemplateFailures {
     }
 
     /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
-    /// halted template with its first affected target. `changed` returns the number of targets that a
+    /// halted template with its first affected target. `count_changed` returns the number of targets that a
     /// template changed recently, among those of a pattern or among the listed ones.
     pub(super) fn halt_failing_templates(
         &mut self,
         now: UnixMillis,
         genesis: &Genesis,
-        changed: impl Fn(&Template, Option<&str>) -> usize,
+        count_changed: impl Fn(&Template, Option<&str>) -> usize,
     ) -> Vec<(String, TargetId)> {
         let mut halted = Vec::new();
         self.recent.retain(|name, targets| {
             targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
             let (template_name, pattern) = split_halt_name(name);
             let template = genesis.templates().iter().find(|known| known.policy.name == template_name);
-            let halts = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
+            let should_halt = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
                 && template.is_some_and(|template| {
-                    targets.len() * HALT_RATIO_DENOMINATOR >= changed(template, pattern)
+                    targets.len() * HALT_RATIO_DENOMINATOR >= count_changed(template, pattern)
                 });
-            if halts && !self.halts.contains_key(name) {
+            if should_halt && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
                 halted.push((template_name.to_owned(), targets[0].clone()));
                 self.halts.insert(name.clone(), TemplateHalt { since: now, targets });
             }
+            // Keep the entry only while it has recent failures.
             !targets.is_empty()
         });
         halted
@@ -118,7 +121,9 @@ impl TemplateFailures {
             halt.targets.retain(|target| genesis.target_index(target).is_some());
             stays(name) && !halt.targets.is_empty()
         });
-        // A halt follows its targets into and out of a pattern.
+
+        // A halt's key includes its targets' pattern, so rebuild the keys in case a target has joined or left
+        // one.
         for (name, halt) in std::mem::take(&mut self.halts) {
             let (template_name, _) = split_halt_name(&name);
             for target in halt.targets.iter().filter_map(|target| genesis.target(target)) {

@@ -57,13 +57,15 @@ impl SlidingCount {
         since
     }
 
-    /// Adds events to the bucket of the step of `over` that contains `time`.
+    /// Adds events to the bucket that contains `time`. Each bucket covers a thirtieth of the period `over`.
     fn add(&mut self, time: UnixMillis, events: Interval, over: Millis) {
-        let step = |time: UnixMillis| time.as_millis() / over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
-        let position = self.buckets.partition_point(|bucket| step(bucket.first) < step(time));
+        let bucket_number =
+            |time: UnixMillis| time.as_millis() / over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
+        let position =
+            self.buckets.partition_point(|bucket| bucket_number(bucket.first) < bucket_number(time));
         match self.buckets.get_mut(position) {
             _ if events == NO_EVENTS => {}
-            Some(bucket) if step(bucket.first) == step(time) => {
+            Some(bucket) if bucket_number(bucket.first) == bucket_number(time) => {
                 bucket.first = bucket.first.min(time);
                 bucket.last = bucket.last.max(time);
                 bucket.events = bucket.events.plus(events);
@@ -78,6 +80,8 @@ impl SlidingCount {
         let mut low = Quantity::ZERO;
         let mut high = Quantity::ZERO;
         for bucket in &self.buckets {
+            // Events count towards the lower end only if their whole bucket lies in the period, and towards
+            // the upper end if any part does.
             if bucket.first >= start {
                 low = low.plus(bucket.events.low);
             }
@@ -119,12 +123,17 @@ impl SlidingCounts {
         let length = genesis.parameters.window;
         let start = window.start(length);
         let end = window.end_time(length);
-        // A silent series had no events, but that cannot prove that there were too few.
+
+        // The silence before the first sample counts as having no events, unless the policy looks for too
+        // few. Silence cannot prove that.
         let covered_since = if side == ThresholdSide::Above { silent_since } else { start };
-        let first = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
-        let count = self.0.entry(index).or_insert(first);
+        let new_count = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
+        let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);
         let period_start = end.minus(over);
+
+        // An increase raises the lower end only if the time that it covers starts inside the period. It
+        // raises the upper end as long as its export lies inside.
         for (age, increase) in &merged.increases {
             let began = age.windows().map(|windows| start.minus(length.times(windows)));
             if let Some(began) = began.filter(|began| *began >= period_start) {
@@ -133,12 +142,21 @@ impl SlidingCounts {
         }
         count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
         let sum = count.sum_since(period_start);
+
+        // A `covered_since` of zero means that no window was ever missed.
         let has_gap = end.since(covered_since) < over && covered_since > UnixMillis::ZERO;
-        let has_enough = matches!(genesis.policies[index].condition, Condition::Threshold { leave, .. } if sum.low >= leave);
+        let has_enough_events = matches!(
+            genesis.policies[index].condition,
+            Condition::Threshold { leave, .. } if sum.low >= leave
+        );
         merged.is_sampled = true;
-        // The median is the end that is further from the symptom, so that a range alone disputes nothing.
+
+        // Missed windows can only hide events, so the sum is then a lower bound. The median is the end that
+        // is further from the symptom, so that a wide range alone does not suggest one.
         merged.outcome = match side {
-            ThresholdSide::Below if has_gap && has_enough => MergeOutcome::Value(sum.without_upper_bound()),
+            ThresholdSide::Below if has_gap && has_enough_events => {
+                MergeOutcome::Value(sum.without_upper_bound())
+            }
             // FOLD-R7: the missing events may have occurred in the gap.
             ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
             ThresholdSide::Below if !sum.is_unbounded() => {
@@ -165,11 +183,11 @@ impl SlidingCounts {
             // Under rules 1 to 3, a bucket has the time of its first window's end.
             let offset =
                 if genesis.rules.tracks_senders() { Millis::ZERO } else { genesis.parameters.window };
-            let until = until(policy)?.plus(offset);
-            let (old, new): (Vec<&EventBucket>, Vec<&EventBucket>) =
-                count.buckets.iter().partition(|bucket| bucket.first < until);
-            let events = new.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
-            (!old.is_empty() && events.low < enter).then(|| policy.name.clone())
+            let handled_until = until(policy)?.plus(offset);
+            let (handled, unhandled): (Vec<&EventBucket>, Vec<&EventBucket>) =
+                count.buckets.iter().partition(|bucket| bucket.first < handled_until);
+            let events = unhandled.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
+            (!handled.is_empty() && events.low < enter).then(|| policy.name.clone())
         })
     }
 

@@ -233,13 +233,13 @@ impl ReplicatedState {
     /// Applies one command of a block. Call [`Self::end_block`] after the block's last command.
     pub fn apply_in_block(&mut self, head: &[u8], body: &SharedBody<'_>) -> AppliedChanges {
         let mut changes = Vec::new();
-        let earlier = self.agreed.now();
+        let time_before = self.agreed.now();
         // Reuse the decoded summary of an identical report. Such reports are large and arrive in consecutive
         // blocks.
         if body.size_bytes() > 0
-            && let Some(known) = self.windows.find_summary(body.digest())
+            && let Some(cached) = self.windows.find_summary(body.digest())
         {
-            body.cache_summary(known);
+            body.cache_summary(cached);
         }
         let command = ControlCommand::decode(head, body);
         // Plans and receipts update the cache of changing targets themselves, and conduct does not affect it.
@@ -288,6 +288,7 @@ impl ReplicatedState {
             Ok(ControlCommand::Conduct(_)) if !self.is_conduct_tracked() => {
                 changes.push(FoldChange::Malformed);
             }
+            // FOLD-V5: evidence that names no invalid signature refers to the first, at index 0.
             Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place: index }) => {
                 self.apply_evidence(evidence, index, &mut changes);
@@ -300,8 +301,10 @@ impl ReplicatedState {
             Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
             Err(_) => changes.push(FoldChange::Malformed), // FOLD-C1
         }
+
+        // Any command can affect these, so update them after each one.
         self.settle_waiting_requests(&mut changes);
-        self.update_authority(earlier, &mut changes);
+        self.update_authority(time_before, &mut changes);
         self.update_proposals(&mut changes);
         AppliedChanges { changes }
     }
@@ -347,8 +350,9 @@ impl ReplicatedState {
         self.partial_snapshot(closed, &|_| true)
     }
 
-    /// Like [`Self::snapshot`], but `targets` has only those at the wanted indexes, and those that are changing or have
-    /// failures. It has all of them while a proposal is due.
+    /// Like [`Self::snapshot`], but to save copying, `targets` has only those for whose index `is_wanted`
+    /// returns true, and those that are changing or have failures. It has all of them while a proposal is
+    /// due.
     #[doc(hidden)]
     #[must_use]
     pub fn partial_snapshot(&self, closed: &MergedWindow, is_wanted: &dyn Fn(usize) -> bool) -> Snapshot<'_> {
@@ -401,15 +405,15 @@ impl ReplicatedState {
         let awaiting = self.genesis.targets.iter().enumerate().filter_map(|(index, target)| {
             let controls = self.operations.target(index)?;
             let approvals = controls.plan_approvals();
-            let unanswered = || {
+            let receipt_deadline = || {
                 let expires = self.targets.plan_without_receipt(index)?.document().expires_at;
                 let rules = self.genesis.rules;
-                let is_kept =
+                let waits_for_receipt =
                     rules.budgets_count_changes() || (rules.keeps_approved_plans() && approvals.is_some());
-                (is_kept && controls.is_plan_released() && now < expires).then_some(expires)
+                (waits_for_receipt && controls.is_plan_released() && now < expires).then_some(expires)
             };
             let until =
-                approvals.and_then(|approvals| approvals.pending_deadline(now)).or_else(unanswered)?;
+                approvals.and_then(|approvals| approvals.pending_deadline(now)).or_else(receipt_deadline)?;
             Some((target.id.clone(), until))
         });
         awaiting.collect()
@@ -550,7 +554,8 @@ impl ReplicatedState {
         check_supported_by_rules(&verified, rules).map(|()| verified)
     }
 
-    /// Decides the requests that depend on more than the operators' own state. Returns the resulting proposal, if any.
+    /// Checks a vote on conduct or a request about a proposal, which depend on more than [`OperatorState`].
+    /// Returns the new or changed proposal, if any. Every other request passes.
     fn decide_request(
         &self,
         request: &VerifiedOperatorRequest,
@@ -574,6 +579,7 @@ impl ReplicatedState {
         }
     }
 
+    /// Applies or refuses a verified request, and appends the resulting changes.
     fn execute_request(&mut self, request: VerifiedOperatorRequest, changes: &mut Vec<FoldChange>) {
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
@@ -581,6 +587,7 @@ impl ReplicatedState {
 
         let decided = self.decide_request(&request, parties);
         let now = self.agreed.now();
+        // The operator state consumes the request's counter even if the decision is a refusal.
         let verdict = decided.as_ref().map(drop).map_err(Clone::clone);
         match self.operations.apply_request(&request, parties, verdict, now, self.cycle, has_plan) {
             Ok(effects) => self.complete_request(request, effects, decided.unwrap_or_default(), changes),
@@ -614,7 +621,8 @@ impl ReplicatedState {
                 let facts = self.conduct.record_operator_vote(motion, &request, parties, now);
                 updates.extend(facts.into_iter().map(FoldChange::from));
             }
-            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid), // FOLD-O23
+            // FOLD-O23: a suspended key's pending vote no longer counts.
+            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid),
             OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
             OperatorAction::Approve { .. } => {
                 target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
@@ -634,11 +642,13 @@ impl ReplicatedState {
             | OperatorAction::ChangePolicies { .. }
             | OperatorAction::WithdrawPolicies {} => {}
         }
-        // FOLD-H1, FOLD-O9: each affected shard gets a new head, even if no mode has changed.
+
+        // FOLD-H1, FOLD-O9: each affected shard gets a new head even if no mode has changed, so that the
+        // request's result can name a head that reflects it.
         let shards: BTreeSet<usize> = target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
         let mut heads = Vec::new();
-        let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
-        changes.push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: numbers });
+        let head_numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
+        changes.push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: head_numbers });
         changes.extend(heads);
         changes.extend(updates);
         for index in target_indexes {
@@ -647,6 +657,8 @@ impl ReplicatedState {
                 changes.extend(self.targets.abandon_plan(index, now, &self.genesis));
             }
         }
+
+        // Heads cover the targets and their agent keys, so a change of either refreshes them.
         if let Some((wanted, requests)) = adopted {
             self.change_policies(wanted.genesis, &requests, changes);
             self.refresh_shard_metadata(changes);

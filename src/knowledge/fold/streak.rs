@@ -122,14 +122,16 @@ impl Streak {
     /// Starts over after a resume, and stays at zero while a person has paused the target (FOLD-R13).
     pub(super) fn follow_switch(&mut self, switch: Switch, span: Span) {
         if switch.is_unreadable {
-            // Earlier failures stay certain, so that a brief outage does not hide a daily job's count.
+            // An outage of the engine fails healthy jobs too, so failures during it are only possible.
+            // Earlier ones stay certain, so that a brief outage does not hide a daily job's count.
             self.doubt_until = self.doubt_until.max(span.end);
         }
         let was_paused = std::mem::replace(&mut self.was_paused, switch.is_paused);
         let is_resumed = was_paused && !switch.is_paused;
         let restarts_now = switch.is_paused_by_hand || is_resumed;
-        let restart = restarts_now.then_some(span.end).max(switch.changed_by_hand);
-        if let Some(time) = restart
+        // Any other manual change also restarts the count, from the time of that change.
+        let restart_at = restarts_now.then_some(span.end).max(switch.changed_by_hand);
+        if let Some(time) = restart_at
             && time > self.reset_at
         {
             self.reset_at = time;
@@ -142,66 +144,78 @@ impl Streak {
         self.was_paused && !switch.is_paused
     }
 
-    /// Lowers the count to `most` if a target of its template is resumed at the cap (FOLD-R13). People resume targets once their common
-    /// cause is fixed, so only a further failure shows that this one is still broken.
+    /// Lowers the count to `most` if the policy's template had used up its pause quota and one of its targets
+    /// is resumed (FOLD-R13). People resume targets once their common cause is fixed, so only a further
+    /// failure shows that this one is still broken.
     pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, most: Quantity) {
         let was_at_cap = std::mem::replace(&mut self.was_at_cap, is_at_cap);
         if was_at_cap && has_resume && !self.was_paused {
-            let mut left = most;
+            let mut remaining = most;
+            // Keep the newest failures.
             for batch in self.batches.iter_mut().rev() {
-                batch.possible = batch.possible.min(left);
+                batch.possible = batch.possible.min(remaining);
                 batch.certain = batch.certain.min(batch.possible);
-                left = left.minus(batch.possible);
+                remaining = remaining.minus(batch.possible);
             }
         }
     }
 
     /// Treats an outage of a source that used to send steadily as a gap. Its deltas and restarts may be lost in it.
     pub(super) fn follow_source(&mut self, is_sending: bool, span: Span) {
-        let (first, last) = self.sending;
-        let is_interrupted = span.start.since(last) > span.lookback;
+        let (sending_since, last_sent) = self.sending;
+        let is_interrupted = span.start.since(last_sent) > span.lookback;
         if is_sending {
-            self.sending = (if is_interrupted { span.start } else { first }, span.end);
-        } else if is_interrupted && last.since(first) > span.lookback.times(2) {
+            self.sending = (if is_interrupted { span.start } else { sending_since }, span.end);
+        } else if is_interrupted && last_sent.since(sending_since) > span.lookback.times(2) {
+            // The source had been sending for over two lookbacks, which counts as steady.
             self.record_gap(span.end);
         }
     }
 
-    /// Adds a confirmed window's increases, and returns the count (FOLD-R11, FOLD-R12).
+    /// Adds a confirmed window's increases, and returns the number of failures since the last success
+    /// (FOLD-R11, FOLD-R12). The result is a range from the certain failures to the possible ones.
     pub(super) fn count(
         &mut self,
         failures: &MergedIndicator,
         successes: &MergedIndicator,
         span: Span,
     ) -> MergeOutcome {
-        let is_complete = !is_incomplete(successes);
+        let has_all_successes = !is_incomplete(successes);
         if successes.continuity.has_cut_off_sender {
             // The totals of other senders cannot show what this one has lost.
             self.doubt(span.start);
         }
         self.add_successes(successes, span);
         self.add_failures(failures, successes, span);
-        if is_complete {
+        if has_all_successes {
             self.compare_totals(Baseline::new(failures, successes, span.end), span);
         }
         self.join_old_batches(span);
         self.has_series |= matches!(failures.outcome, MergeOutcome::Value(_));
+
+        // There is no count until the counter of failures has had a value.
         if !self.has_series {
             return failures.outcome;
         }
+
+        // A failure counts only once every sender has had the time to export a success that followed it.
         let due = || self.batches.iter().filter(|batch| batch.due <= span.end);
+
+        // A gap in the data may hide a success, so only the failures after it are certain.
         let after_gap = due().filter(|batch| Some(batch.began) >= self.gap_until);
         let certain = after_gap.map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
         let high = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
-        let low = if is_complete { certain } else { Quantity::ZERO };
+        let low = if has_all_successes { certain } else { Quantity::ZERO };
         let count = Interval { low, median: low, high };
-        MergeOutcome::Value(if is_complete && !is_incomplete(failures) {
+        MergeOutcome::Value(if has_all_successes && !is_incomplete(failures) {
             count
         } else {
             count.without_upper_bound()
         })
     }
 
+    /// Drops the failures that a success has certainly followed, and marks the others as only possible. Also
+    /// records a gap if successes may have been missed.
     fn add_successes(&mut self, successes: &MergedIndicator, span: Span) {
         // Reports stay incomplete for one lookback after a loss, so the loss lies at least that far back when they recover.
         let lost_until = span.end.minus(span.lookback);
@@ -214,6 +228,9 @@ impl Streak {
         } else if incomplete_for > Millis::ZERO {
             self.record_gap(span.start);
         }
+
+        // The youngest increase is first. Failures that were exported before its period began preceded the
+        // success.
         if let Some((age, _)) = successes.increases.first() {
             let earliest = span.start_of(*age).plus(span.length());
             self.batches.retain(|batch| batch.exported > earliest);
@@ -229,6 +246,7 @@ impl Streak {
         }
     }
 
+    /// Stores the window's failures as a batch. They are certain only if no success can have followed them.
     fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
         if let Some(interval) =
             failures.interval.max(successes.interval).filter(|known| *known > Millis::ZERO)
@@ -250,7 +268,8 @@ impl Streak {
             if let Some(baseline) = &mut self.baseline {
                 baseline.add_counted_failures(*increase);
             }
-            // A counter that was just selected brings its whole history.
+            // A counter that was just selected brings its whole history, so ignore increases from long before
+            // the reset.
             if began >= self.reset_at.minus(span.lookback) {
                 batch.possible = batch.possible.plus(*increase);
             }
@@ -259,7 +278,9 @@ impl Streak {
                 batch.began = began;
             }
         }
-        // Together with a success, failures of unknown age would make every healthy target a suspect.
+
+        // Failures of unknown age are only possible. They are ignored beside a success, or every healthy
+        // target would be suspect.
         if !total.is_unbounded() && !has_success {
             batch.possible = batch.possible.plus(total.high.minus(total.low));
         }
@@ -268,7 +289,8 @@ impl Streak {
         }
     }
 
-    /// Ends a gap once every sender has had the time to export again, and keeps the totals for the next one.
+    /// Ends a gap once every sender has had the time to export again, and keeps the running totals for the
+    /// next gap. `now` holds the current totals, if they are known.
     fn compare_totals(&mut self, now: Option<Baseline>, span: Span) {
         if let Some(gap_until) = self.gap_until {
             if span.end.since(gap_until) < span.lookback {
@@ -277,23 +299,27 @@ impl Streak {
             self.gap_until = None;
             match self.baseline.take().zip(now) {
                 Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
+                // Without totals from both sides, the gap may hide a success.
                 None => self.doubt(gap_until),
             }
         }
-        // The series of an unreachable sender end, but return with their totals.
+        // Prefer totals that have series. Those of an unreachable sender end, but return with their totals.
         let earlier = self.baseline.filter(|before| before.has_series());
         self.baseline = now.filter(|now| now.has_series()).or(earlier).or(now);
     }
 
     /// Adds the events that the running totals show for the gap from `since` to `until` (FOLD-R12).
     fn add_gap(&mut self, missed: GapContents, since: UnixMillis, until: UnixMillis, span: Span) {
+        // A success in the gap ends the failures before it. Even a possible one makes them uncertain.
         if missed.has_success == Some(true) {
             self.batches.retain(|batch| batch.exported > since);
         }
         if missed.has_success != Some(false) {
             self.doubt(until);
         }
+        // Add the missed failures, unless the count was reset during the gap.
         if missed.failures > Quantity::ZERO && since >= self.reset_at {
+            // The first export in the gap may cover up to one lookback before it.
             let began = since.minus(span.lookback);
             let is_certain = missed.are_failures_dated && began >= self.doubt_until;
             let certain = if is_certain { missed.failures } else { Quantity::ZERO };
@@ -307,6 +333,7 @@ impl Streak {
         }
     }
 
+    /// Merges the batches that are older than one lookback into one, which bounds the size of the state.
     fn join_old_batches(&mut self, span: Span) {
         while let [first, second, ..] = self.batches[..]
             && second.exported.plus(span.lookback) < span.end

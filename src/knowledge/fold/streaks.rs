@@ -34,7 +34,8 @@ pub(super) struct StreakInput<'a> {
 }
 
 impl Streaks {
-    /// Adds a window. Returns the count and the successes of each policy, by their positions in `Genesis::indicators`.
+    /// Adds a window to the count of each policy with `failing`. Returns each such policy's count of
+    /// consecutive failures and its successes, by their positions in `Genesis::indicators`.
     pub(super) fn read(
         &mut self,
         genesis: &Genesis,
@@ -43,9 +44,11 @@ impl Streaks {
     ) -> BTreeMap<usize, MergedIndicator> {
         let span = Span::new(input.window, &genesis.parameters);
         let query = Query::new(IncreaseMode::InWindow);
-        let resumed = self.groups_with_a_resume(genesis, targets);
+        let resumed_groups = self.groups_with_a_resume(genesis, targets);
         let mut readings = BTreeMap::new();
-        let mut position = genesis.policies.len();
+
+        // The successes are an additional indicator, and those follow the main indicators of all policies.
+        let mut successes_position = genesis.policies.len();
         for (index, policy) in genesis.policies.iter().enumerate() {
             if let Some(failing) = failing_of(policy) {
                 let read =
@@ -56,9 +59,10 @@ impl Streaks {
                 streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
                 let group = pause_group(policy, genesis).unwrap_or_default();
                 let is_at_cap = input.pauses.get(&group).is_some_and(|quota| quota.is_used_up());
+                // At the pause quota, a resume lowers the count to one below the threshold.
                 streak.follow_cap(
                     is_at_cap,
-                    resumed.contains(&group),
+                    resumed_groups.contains(&group),
                     failing.threshold().minus(Quantity::ONE),
                 );
                 if let Some(source) = &failing.successes.selector.source {
@@ -67,14 +71,16 @@ impl Streaks {
                 failures.outcome = match input.finality {
                     Finality::Confirmed => streak.count(&failures, &successes, span),
                     Finality::Unconfirmed => {
+                        // A window without a quorum of reports may hide a success.
                         streak.record_gap(input.window.end_time(genesis.parameters.window));
                         MergeOutcome::Unknown
                     }
                 };
+                // The count is current in every window, even without a new sample.
                 failures.is_sampled = true;
-                readings.extend([(index, failures), (position, successes)]);
+                readings.extend([(index, failures), (successes_position, successes)]);
             }
-            position += policy.condition.additional_indicators().len();
+            successes_position += policy.condition.additional_indicators().len();
         }
         readings
     }
@@ -132,6 +138,7 @@ fn pause_group(policy: &Policy, genesis: &Genesis) -> Option<String> {
     Some(genesis.target(&policy.action.as_ref()?.target)?.halt_name(template))
 }
 
+/// Returns the state of the switch whose runs the policy counts, or `None` if its target is not a switch.
 fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Option<Switch> {
     let index = genesis.target_index(&TargetId::new(watched_target(policy)?).ok()?)?;
     if !matches!(genesis.targets[index].kind, TargetKind::Switch { .. }) {

@@ -110,11 +110,15 @@ impl TargetControls {
         let former =
             std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::for_new_target(target, rules) });
         if is_returning {
-            let first = target.agent.id();
-            let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
-            let kept = own.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
-            self.agents
-                .extend(kept.map(|(id, agent)| (id, Box::new(AgentKey { bound: id == first, ..*agent }))));
+            let initial_key = target.agent.id();
+            let (initial, others): (Vec<_>, Vec<_>) =
+                former.agents.into_iter().partition(|(id, _)| *id == initial_key);
+            // Old counters prevent replays of receipts. Only the initial key is bound, and it is kept even at
+            // the limit.
+            let kept = initial.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
+            self.agents.extend(
+                kept.map(|(id, agent)| (id, Box::new(AgentKey { bound: id == initial_key, ..*agent }))),
+            );
         }
     }
 
@@ -291,19 +295,22 @@ impl TargetControls {
         let mode = mode.mode();
         self.mode.raise_stored(mode);
         let merged = self.merge_stop(by, OperatorStop { mode, since: now, counter }, details);
+        // A resume must name this request's counter to lift the stop (FOLD-O5).
         merged.counter = counter;
     }
 
-    /// Combines a stop with the same operator's earlier one, so that neither weakens the other.
+    /// Combines a stop with the same operator's earlier one, so that neither weakens the other. Returns the
+    /// combined stop.
     pub(super) fn merge_stop(
         &mut self,
         by: KeyId,
         stop: OperatorStop,
         new: StopDetails,
     ) -> &mut OperatorStop {
+        // An earlier stop without stored details has no reason and no end.
         let old =
             self.stop_details.remove(&by).or_else(|| self.stops.contains_key(&by).then(StopDetails::default));
-        // FOLD-O26: the stop that ends later decides.
+        // FOLD-O26: the stop that ends later decides, and one without an end lasts longest.
         let (longer, shorter) = match old {
             Some(old) if new.until.is_some_and(|new| old.until.is_none_or(|old| old > new)) => (old, new),
             old => (new, old.unwrap_or_default()),
@@ -402,6 +409,7 @@ impl TargetControls {
         unbind: Option<KeyId>,
     ) -> Result<Self, OperatorRefusal> {
         let mut changed = self.clone();
+        // Ignore the parts of the request that are already done, so that it can be repeated.
         let unbind = unbind.filter(|key| self.is_bound(*key));
         if let Some(key) = bind.filter(|key| !self.is_bound(key.id())) {
             self.check_can_bind_key(key.id(), unbind)?;
@@ -435,20 +443,23 @@ impl AgentKey {
         (counter > 0 && self.replay_window & bit == 0).then_some(ReceiptOrder::Late)
     }
 
+    /// Marks a receipt's counter as used in the replay window. Returns `None` if it is already used or too
+    /// old.
     fn consume_counter(&mut self, counter: u64) -> Option<ReceiptOrder> {
-        let turn = self.classify_counter(counter)?;
-        match turn {
+        let order = self.classify_counter(counter)?;
+        match order {
             ReceiptOrder::Newest => {
                 let step = counter - self.counter;
-                let kept = u32::try_from(step).ok().and_then(|step| self.replay_window.checked_shl(step));
-                self.replay_window = kept.unwrap_or(0) | replay_window_bit(step).unwrap_or(0);
+                // Shift the window to the new counter, and set the bit of the previous newest one.
+                let shifted = u32::try_from(step).ok().and_then(|step| self.replay_window.checked_shl(step));
+                self.replay_window = shifted.unwrap_or(0) | replay_window_bit(step).unwrap_or(0);
                 self.counter = counter;
             }
             ReceiptOrder::Late => {
                 self.replay_window |= replay_window_bit(self.counter - counter).unwrap_or(0);
             }
         }
-        Some(turn)
+        Some(order)
     }
 }
 

@@ -142,7 +142,8 @@ impl TargetTable {
         self.records.iter().filter_map(|record| record.newest.as_ref())
     }
 
-    /// Returns the state of each target at agreed time `now` (FOLD-P5).
+    /// Returns the state at agreed time `now` of each target that is wanted, is changing or has failures
+    /// (FOLD-P5).
     pub(super) fn target_states(
         &self,
         now: UnixMillis,
@@ -154,11 +155,13 @@ impl TargetTable {
             let changing_until = record.change_in_progress_until(target, operations.target(index), now);
             let is_needed = is_wanted(index) || changing_until.is_some() || record.state.has_failures();
             if !is_needed || target.kind == TargetKind::Removed {
-                return None; // FOLD-F7
+                // FOLD-F7: removed targets do not appear in snapshots.
+                return None;
             }
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
-            // PLAN-42: a plan can stay valid for more than an hour.
+            // PLAN-42: a plan can stay valid for longer than the hour of history. Keep it, so that it is not
+            // repeated.
             if genesis.rules.budgets_count_changes()
                 && state.recent_plans.is_empty()
                 && self.plan_without_receipt(index).is_some_and(|plan| now < plan.document().expires_at)
@@ -218,28 +221,30 @@ impl TargetTable {
             let policy = before.get(index)?;
             genesis.policy_index(&policy.name).filter(|index| genesis.policies[*index] == *policy)
         };
-        let staying: BTreeSet<&String> = (0..before.len())
+        let unchanged_names: BTreeSet<&String> = (0..before.len())
             .filter_map(unchanged_index)
             .map(|index| &genesis.policies[index].name)
             .collect();
-        let stays = |name: &String| staying.contains(name);
-        let digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
+        let is_unchanged = |name: &String| unchanged_names.contains(name);
+        let current_digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
+
+        // Under rules 4, a policy whose timing alone has changed keeps its failed plan, under its new digest.
         let retimed_index = |index: usize| {
             let old = before.get(index)?;
             let index = genesis.policy_index(&old.name)?;
             is_same_but_for_timing(old, &genesis.policies[index], genesis.rules).then_some(index)
         };
-        let new_digests: BTreeMap<Digest, Digest> = (0..before.len())
-            .filter(|index| !stays(&before[*index].name))
+        let retimed_digests: BTreeMap<Digest, Digest> = (0..before.len())
+            .filter(|index| !is_unchanged(&before[*index].name))
             .filter_map(|index| Some((&before[index], &genesis.policies[retimed_index(index)?])))
             .map(|(old, new)| (Digest::of_value(old), Digest::of_value(new)))
             .collect();
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(failed) = &mut record.state.failed {
-                failed.policy = new_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
+                failed.policy = retimed_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
             }
-            if record.state.recent_plans.last().is_some_and(|plan| !stays(&plan.policy)) {
+            if record.state.recent_plans.last().is_some_and(|plan| !is_unchanged(&plan.policy)) {
                 changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
             }
             let is_rollback = record.newest_plan_has_reason(PlanReason::Rollback);
@@ -256,10 +261,11 @@ impl TargetTable {
                     record.pending = None;
                 }
             }
-            record.state.records.retain(|name, _| stays(name)); // FOLD-F4
-            record.state.advice.retain(|name, _| stays(name)); // FOLD-F4
+            // FOLD-F4: operators have reviewed a changed policy, so its past results are cleared.
+            record.state.records.retain(|name, _| is_unchanged(name)); // FOLD-F4
+            record.state.advice.retain(|name, _| is_unchanged(name)); // FOLD-F4
             record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some()); // FOLD-S6
-            record.state.failed.take_if(|failed| !digests.contains(&failed.policy)); // FOLD-F4
+            record.state.failed.take_if(|failed| !current_digests.contains(&failed.policy)); // FOLD-F4
         }
         changes
     }

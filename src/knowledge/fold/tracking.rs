@@ -78,18 +78,22 @@ impl TargetView {
     /// Returns whether an observation would change the stored state (FOLD-S2).
     #[must_use]
     pub fn would_change_state(&self, kind: &TargetKind, observation: &TargetObservation) -> bool {
-        let is_unreadable = self.unreadable_since.is_some();
+        let was_unreadable = self.unreadable_since.is_some();
+        // An observation that names a withdrawn plan shows whether it was applied, even if the state is the
+        // same.
         let follows_withdrawal = self.withdrawn == Some(observation.seq);
         let differs = match observation.found {
-            TargetReadResult::Unreadable => !is_unreadable,
+            TargetReadResult::Unreadable => !was_unreadable,
+            // The agent reports no state. That settles a withdrawal only for a target that has none.
             TargetReadResult::Served => {
-                is_unreadable || (follows_withdrawal && !kind.initial_state().is_persistent())
+                was_unreadable || (follows_withdrawal && !kind.initial_state().is_persistent())
             }
             TargetReadResult::State(state) => {
-                let differs = is_unreadable || follows_withdrawal || self.state != Some(state);
-                differs && state.is_persistent() && kind.accepts_state_kind(state)
+                let is_new = was_unreadable || follows_withdrawal || self.state != Some(state);
+                is_new && state.is_persistent() && kind.accepts_state_kind(state)
             }
         };
+        // Ignore an observation that is older than the last receipt or observation.
         differs && observation.seq >= self.reported && observation.at > self.as_of
     }
 }

@@ -128,20 +128,20 @@ impl OpenWindows {
     ) -> Result<(), ReportRefusal> {
         let replica = report.header.replica;
         let window = report.header.window;
-        let closed = self.next.is_none_or(|next| window < next);
-        if closed || agreed.has_passed(window_deadline(window, parameters)) {
+        let is_closed = self.next.is_none_or(|next| window < next);
+        if is_closed || agreed.has_passed(window_deadline(window, parameters)) {
             return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W2
         }
         if report.header.signed_at < window.end_time(parameters.window) {
             // FOLD-W3: a report that was signed this early cannot cover the whole window.
             return Err(ReportRefusal::OutsideOpenWindows);
         }
-        let mut held = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
-        if held.clone().any(|(held, _)| *held == window) {
+        let mut own_windows = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
+        if own_windows.clone().any(|(reported, _)| *reported == window) {
             return Err(ReportRefusal::Duplicate); // FOLD-W4
         }
-        let count = held.clone().count();
-        if let Some((&oldest, _)) = held.next()
+        let count = own_windows.clone().count();
+        if let Some((&oldest, _)) = own_windows.next()
             && count >= MAX_OPEN_WINDOWS
         {
             if window < oldest {
@@ -151,7 +151,9 @@ impl OpenWindows {
             self.evict_report(replica, oldest); // FOLD-W5
         }
         let reports = self.reported.entry(window).or_default();
-        if let Some(equal) = reports.values().find(|held| held.header.body == report.header.body) {
+
+        // Identical bodies share one allocation.
+        if let Some(equal) = reports.values().find(|stored| stored.header.body == report.header.body) {
             report.summary = Arc::clone(&equal.summary);
         }
         reports.insert(replica, report);
@@ -203,21 +205,23 @@ impl OpenWindows {
             !(rules.awaits_pending_reports()
                 && self.awaits_pending_reports(**window, reports, size, agreed, parameters))
         });
+
+        // FOLD-W7: windows close in order, so a final window also closes all older ones.
         let newest_final = may_close.filter(|(window, reports)| is_final(**window, reports)).last();
-        let (Some((&last, _)), Some(mut next)) = (newest_final, self.next) else {
+        let (Some((&last_closing, _)), Some(mut oldest_open)) = (newest_final, self.next) else {
             return Vec::new();
         };
-        let still_open = self.reported.split_off(&last.next());
+        let still_open = self.reported.split_off(&last_closing.next());
         let closing = std::mem::replace(&mut self.reported, still_open);
         let closings = closing.into_iter().map(|(window, reports)| {
-            // FOLD-W8: the range before a window with reports, if it is not empty.
+            // FOLD-W8: the windows without reports before this one close with it, as one gap.
             let before = window.index().checked_sub(1).map(WindowIndex::new);
-            let gap = before.filter(|before| next <= *before).map(|before| (next, before));
-            next = window.next();
+            let gap = before.filter(|before| oldest_open <= *before).map(|before| (oldest_open, before));
+            oldest_open = window.next();
             ClosingWindow { gap, window, reports }
         });
         let closings = closings.collect();
-        self.next = Some(last.next());
+        self.next = Some(last_closing.next());
         closings
     }
 
@@ -231,23 +235,26 @@ impl OpenWindows {
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> bool {
+        // After a restart, a replica lists every series as incomplete, so its report does not help a merge.
         let is_informed =
-            |held: &&StoredReport| held.summary.incomplete_series().is_none_or(|list| !list.everything);
+            |report: &&StoredReport| report.summary.incomplete_series().is_none_or(|list| !list.everything);
         let informed = reports.values().filter(is_informed).count();
+
+        // A replica that has reported this window or a newer one will not report this one later.
         let is_pending = |replica: &ReplicaIndex| {
             agreed.replica_time(*replica).is_some()
                 && !self.is_down(*replica, agreed, parameters)
                 && self.reported.range(window..).all(|(_, reports)| !reports.contains_key(replica))
         };
         let pending = (0..).map(ReplicaIndex::new).take(size.replicas()).filter(is_pending).count();
-        let limit = window
+        let wait_until = window
             .end_time(parameters.window)
             .plus(parameters.grace)
             .plus(parameters.window.times(PENDING_REPORT_WINDOWS))
             .min(window_deadline(window, parameters));
         !has_enough_reports(size, informed)
             && has_enough_reports(size, informed + pending)
-            && !agreed.has_passed(limit)
+            && !agreed.has_passed(wait_until)
     }
 
     /// Returns whether a replica has been silent for the deadline plus one window (FOLD-W11).
@@ -270,17 +277,23 @@ impl OpenWindows {
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> bool {
-        let newest = agreed.replica_time(replica).max(Some(reported));
+        let own_time = agreed.replica_time(replica).max(Some(reported));
         self.reported.iter().any(|(window, reports)| {
-            let point = quorum_close_time(*window, parameters);
-            let waits = (size.quorum()..size.replicas()).contains(&reports.len());
-            waits && clock >= point && !agreed.has_passed(point) && newest < Some(point)
+            let closes_at = quorum_close_time(*window, parameters);
+            let has_only_quorum = (size.quorum()..size.replicas()).contains(&reports.len());
+            // A tick helps only if the replica's clock has reached the closing time and its signed times have
+            // not.
+            has_only_quorum
+                && clock >= closes_at
+                && !agreed.has_passed(closes_at)
+                && own_time < Some(closes_at)
         })
     }
 
-    /// Returns whether the stored reports satisfy the module's invariants for a committee of this size.
+    /// Returns whether every stored report is for its own open window and from a committee member, and no
+    /// replica has more than [`MAX_OPEN_WINDOWS`].
     pub(super) fn is_valid_for(&self, size: CommitteeSize) -> bool {
-        let mut held: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
+        let mut reports_per_replica: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
         let is_open = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
         for (window, reports) in &self.reported {
             let is_for_window = |report: &StoredReport| report.header.window == *window;
@@ -288,10 +301,12 @@ impl OpenWindows {
                 return false;
             }
             for replica in reports.keys() {
-                *held.entry(*replica).or_default() += 1;
+                *reports_per_replica.entry(*replica).or_default() += 1;
             }
         }
-        held.iter().all(|(replica, count)| replica.as_usize() < size.replicas() && *count <= MAX_OPEN_WINDOWS)
+        reports_per_replica
+            .iter()
+            .all(|(replica, count)| replica.as_usize() < size.replicas() && *count <= MAX_OPEN_WINDOWS)
     }
 
     /// Returns the window before the oldest open one, or `None` before the first agreed time.
@@ -350,21 +365,25 @@ pub(super) fn weighted_summaries<'a>(
     genesis: &Genesis,
     selections: &'a SeriesSelectionHistory,
 ) -> Vec<ReportGroup<'a>> {
-    let known = LazyCell::new(|| Digest::of_value(&genesis.named_sources()));
-    let counts = |held: &&StoredReport| match &held.header.missed {
+    let named_sources_digest = LazyCell::new(|| Digest::of_value(&genesis.named_sources()));
+    let is_usable = |report: &&StoredReport| match &report.header.missed {
         MissedSamples::Nothing => true,
         MissedSamples::Anything => false,
-        MissedSamples::Of(MissedSources { unnamed, .. }) => unnamed.is_none_or(|meant| meant == *known),
+        // "All unnamed sources" has a clear meaning only if the set of named sources has not changed since.
+        MissedSamples::Of(MissedSources { unnamed, .. }) => {
+            unnamed.is_none_or(|digest| digest == *named_sources_digest)
+        }
     };
-    let mut distinct: BTreeMap<_, ReportGroup<'_>> = BTreeMap::new();
-    for held in reports.values().filter(counts) {
-        let Ok(earlier) = selections.lookup(held.header.selection) else { continue };
-        let summary = &held.summary;
-        let missed = &held.header.missed;
-        let group = distinct.entry((held.header.body, missed, held.header.selection));
+    let mut groups: BTreeMap<_, ReportGroup<'_>> = BTreeMap::new();
+    for report in reports.values().filter(is_usable) {
+        // Skip a report whose series selection is no longer known.
+        let Ok(earlier) = selections.lookup(report.header.selection) else { continue };
+        let summary = &report.summary;
+        let missed = &report.header.missed;
+        let group = groups.entry((report.header.body, missed, report.header.selection));
         group.or_insert(ReportGroup { summary, reports: 0, missed, earlier }).reports += 1;
     }
-    distinct.into_values().collect()
+    groups.into_values().collect()
 }
 
 /// Returns whether a series selector was added so recently that too few of a window's reports were built with
@@ -375,11 +394,13 @@ pub(super) fn is_selector_too_new(
     selections: &SeriesSelectionHistory,
     size: CommitteeSize,
 ) -> bool {
-    let has_selector = |held: &&StoredReport| {
-        let named = selections.lookup(held.header.selection);
+    let has_selector = |report: &&StoredReport| {
+        // `Ok(None)` means that the report uses the current selection.
+        let named = selections.lookup(report.header.selection);
         named.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
     };
     let with_selector = reports.values().filter(has_selector).count();
+    // If every report has the selector, a shortage of reports is not due to its age.
     with_selector < reports.len() && !has_enough_reports(size, with_selector)
 }
 
@@ -399,19 +420,20 @@ pub(super) fn is_sum_incomplete(
     size: CommitteeSize,
 ) -> bool {
     let source = selector.source.as_ref();
-    let is_complete = |held: &StoredReport| match &held.header.missed {
+    let is_complete = |report: &StoredReport| match &report.header.missed {
         MissedSamples::Nothing => true,
         MissedSamples::Anything => false,
         MissedSamples::Of(MissedSources { unheard, .. }) => {
-            // Resolving is slow, and rarely needed.
+            // `unheard` has the sources whose samples may still be in flight. A bitmap counts as including
+            // every source until it is resolved, which is slow and so is done last.
             !unheard.includes(source)
                 || (matches!(unheard, UnconfirmedSources::Marked { .. })
                     && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source))
         }
     };
-    let whole = reports
+    let complete_reports = reports
         .values()
         .zip(awaited)
-        .filter(|(held, awaited)| is_complete(held) && !awaited.may_be_incomplete_for(selector));
-    genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, whole.count())
+        .filter(|(report, awaited)| is_complete(report) && !awaited.may_be_incomplete_for(selector));
+    genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, complete_reports.count())
 }

@@ -229,6 +229,7 @@ impl ControlCommand {
             CommandHead::Confirmation(signed) => Self::Confirmation(signed),
             CommandHead::Conduct(statement) => Self::Conduct(statement),
         };
+        // Only a report has a body.
         if body.size_bytes() == 0 { Ok(command) } else { Err(malformed("body")) }
     }
 }

@@ -68,6 +68,7 @@ impl SourceChange {
         }
         let before = routes(&in_force.relays);
         let after = routes(&self.relays);
+        // A route is a source with one of its relays. Adding or removing one needs the source's owner.
         let rerouted =
             before.symmetric_difference(&after).filter_map(|(source, ..)| self.owners.get(*source).cloned());
         self.required_owners(&in_force.sources).into_iter().chain(rerouted).collect()

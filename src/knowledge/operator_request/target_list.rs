@@ -57,17 +57,20 @@ impl TargetChange {
 
 impl TargetList {
     /// Returns the targets that differ between the current list and the `wanted` one, or `None` if there are
-    /// none.
+    /// none. A removed target is listed as a tombstone.
     #[must_use]
     pub fn from_difference(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        let known = indexes_by_id(in_force);
-        let stay = indexes_by_id(wanted);
-        let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
-        let differs =
-            |target: &&Target| known.get(&target.id).is_none_or(|index| in_force[*index] != **target);
+        let current_indexes = indexes_by_id(in_force);
+        let wanted_indexes = indexes_by_id(wanted);
+        let is_removed = |current: &&Target| {
+            current.kind != TargetKind::Removed && !wanted_indexes.contains_key(&current.id)
+        };
+        let differs = |target: &&Target| {
+            current_indexes.get(&target.id).is_none_or(|index| in_force[*index] != **target)
+        };
         let differing = wanted.iter().filter(differs).cloned();
         let differing: Vec<Target> =
-            differing.chain(in_force.iter().filter(is_gone).map(Target::tombstone)).collect();
+            differing.chain(in_force.iter().filter(is_removed).map(Target::tombstone)).collect();
         (!differing.is_empty()).then_some(Self(differing))
     }
 
@@ -82,9 +85,12 @@ impl TargetList {
         let indices = indexes_by_id(in_force);
         for target in &self.0 {
             match indices.get(&target.id).map(|index| &mut wanted[*index]) {
-                Some(known) if target.kind == TargetKind::Removed => *known = known.tombstone(),
-                Some(known) if known.kind == TargetKind::Removed || has_same_identity(known, target) => {
-                    *known = target.clone();
+                // A removed target leaves a tombstone, so that the others keep their indexes.
+                Some(current) if target.kind == TargetKind::Removed => *current = current.tombstone(),
+                Some(current)
+                    if current.kind == TargetKind::Removed || has_same_identity(current, target) =>
+                {
+                    *current = target.clone();
                 }
                 Some(_) => {
                     return Err(format!(
@@ -145,17 +151,18 @@ impl TargetList {
     /// Returns the owners whose operators must sign the change.
     #[must_use]
     pub fn required_owners(&self, in_force: &[Target]) -> RequiredOwners {
-        let mut asked = RequiredOwners::default();
+        let mut required = RequiredOwners::default();
         for (before, target) in self.pair_with_current(in_force) {
-            let is_there = |target: &Target| target.kind != TargetKind::Removed;
+            let is_present = |target: &Target| target.kind != TargetKind::Removed;
             // A removal needs the target's current owner, regardless of the owner named in the request.
-            let owner = &before.filter(|before| is_there(before)).unwrap_or(target).owner;
-            let before = before.filter(|before| is_there(before) && is_there(target));
+            let owner = &before.filter(|before| is_present(before)).unwrap_or(target).owner;
+            let before = before.filter(|before| is_present(before) && is_present(target));
+            // Adding or removing a target never counts as tightening its limits.
             let is_narrower = before.is_some_and(|before| is_at_least_as_strict(target, before));
-            let owners = if is_narrower { &mut asked.of_narrower } else { &mut asked.of_wider };
+            let owners = if is_narrower { &mut required.of_narrower } else { &mut required.of_wider };
             owners.insert(owner.clone());
         }
-        asked
+        required
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Target> {
@@ -190,6 +197,7 @@ fn has_same_identity(one: &Target, other: &Target) -> bool {
     is_alike && one.owner == other.owner && one.agent == other.agent
 }
 
+/// Returns whether the target `one` allows nothing that `other` forbids. Both must be of the same kind.
 fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
     let limits = |kind: &TargetKind| match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {
@@ -202,8 +210,8 @@ fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
         | TargetKind::Removed => None,
     };
     let is_narrower = match (&one.kind, &other.kind) {
-        (TargetKind::Tasks { most, within }, TargetKind::Tasks { most: others_most, within: others }) => {
-            most <= others_most && within <= others
+        (TargetKind::Tasks { most, within }, TargetKind::Tasks { most: other_most, within: others }) => {
+            most <= other_most && within <= others
         }
         (TargetKind::Choice { values, .. }, TargetKind::Choice { values: others, .. }) => {
             values.iter().all(|value| others.contains(value))
@@ -212,9 +220,12 @@ fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
             (Some((min, max, step)), Some((other_min, other_max, other_step))) => {
                 min >= other_min && max <= other_max && step <= other_step
             }
+            // These kinds have no limits of their own.
             (None, _) | (_, None) => true,
         },
     };
+
+    // Other series or labels could weaken checks or attract other policies, so they must be equal.
     is_narrower
         && one.cooldown >= other.cooldown
         && one.plans_per_hour <= other.plans_per_hour

@@ -43,6 +43,7 @@ impl ProposalRefusal {
     /// Returns the refusal for a target that a calendar freezes at `now`, or `None` if none does.
     #[must_use]
     pub fn for_freeze(governance: &Governance, target: &TargetId, now: UnixMillis) -> Option<Self> {
+        // A calendar that cannot be evaluated at `now` counts as a freeze.
         let (name, calendar) =
             governance.freezes_for(target).find(|(_, calendar)| calendar.contains(now) != Some(false))?;
         let note =
@@ -149,7 +150,8 @@ impl TargetFacts<'_> {
         Ok(())
     }
 
-    /// Checks that one plan may move the target between two states.
+    /// Checks that one plan may move the target between two states. `own_step` is the proposer's `max_step`,
+    /// if it has one.
     ///
     /// # Errors
     /// Returns the limit that the change exceeds, with the nearest allowed state.
@@ -165,13 +167,15 @@ impl TargetFacts<'_> {
                 );
             }
         }
+
+        // The other kinds have no numeric limits.
         let (TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. }) =
             kind
         else {
             return Ok(());
         };
-        let (Some(now), Some(wanted)) = (from.numeric_value(), to.numeric_value()) else { return Ok(()) };
-        if !(*min..=*max).contains(&now) {
+        let (Some(current), Some(wanted)) = (from.numeric_value(), to.numeric_value()) else { return Ok(()) };
+        if !(*min..=*max).contains(&current) {
             return refuse(
                 "bounds",
                 format!("the target is at {from}, outside its limits of {min} to {max}"),
@@ -179,10 +183,12 @@ impl TargetFacts<'_> {
         }
         let step = own_step.unwrap_or(u32::MAX).min(*max_step);
         let within_bounds = wanted.clamp(*min, *max);
-        let nearest = within_bounds.clamp(now.saturating_sub(step), now.saturating_add(step));
+        let nearest = within_bounds.clamp(current.saturating_sub(step), current.saturating_add(step));
         if nearest == wanted {
             return Ok(());
         }
+
+        // Name the limit that decides the nearest allowed value.
         let refusal = if nearest == within_bounds {
             ProposalRefusal::new("bounds", format!("the target's limits are {min} to {max}"))
         } else {
@@ -197,7 +203,9 @@ impl TargetFacts<'_> {
         } else {
             DesiredState::Number { value: nearest }
         };
-        Err(ProposalRefusal { nearest: (nearest != now).then(|| Box::new(state)), ..refusal })
+
+        // Do not suggest the value that the target already has.
+        Err(ProposalRefusal { nearest: (nearest != current).then(|| Box::new(state)), ..refusal })
     }
 
     pub(crate) fn check_uncontradicted(&self) -> Verdict {
@@ -210,8 +218,8 @@ impl TargetFacts<'_> {
         Ok(())
     }
 
-    /// Checks the limits that pass with time. `has_finding` returns whether a policy has a proven finding, and
-    /// `too_many` is the exceeded limit on changing targets, if any.
+    /// Checks the limits that pass with time. `has_finding` returns whether a policy has a proven finding.
+    /// `too_many` is set if too many targets are changing, and its second number is the limit.
     ///
     /// # Errors
     /// Returns the first limit that applies now.
@@ -222,7 +230,7 @@ impl TargetFacts<'_> {
         too_many: Option<(usize, usize)>,
     ) -> Verdict {
         let Self { genesis, target, state, blockers, now, .. } = *self;
-        let wait = |limit, why: &str, until: Option<UnixMillis>| {
+        let refuse_until = |limit, why: &str, until: Option<UnixMillis>| {
             if until.is_some_and(|until| now < until) {
                 return Err(ProposalRefusal::new(limit, why).until(until));
             }
@@ -241,23 +249,23 @@ impl TargetFacts<'_> {
                 "something outside quorate keeps undoing the target's plans; see `quorate resume`",
             );
         }
-        wait(
+        refuse_until(
             "backoff",
             "the target's last plans were not applied, so it is in backoff",
             blockers.backoff_until,
         )?;
-        wait(
+        refuse_until(
             "budget",
             "the target has used up its `plans_per_hour`",
             state.hourly_limit_end(target.plans_per_hour, genesis.rules),
         )?;
-        let after_manual_change = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
-        let after_plan = state.recent_plans.iter().map(|plan| plan.at).max();
+        let manual_cooldown_end = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
+        let last_plan_at = state.recent_plans.iter().map(|plan| plan.at).max();
         let cooldown = state.cooldown_with_jitter(target.cooldown, genesis.parameters.window, &target.id);
-        wait(
+        refuse_until(
             "cooldown",
             "the target is in cooldown",
-            after_plan.map(|at| at.plus(cooldown)).max(after_manual_change),
+            last_plan_at.map(|at| at.plus(cooldown)).max(manual_cooldown_end),
         )?;
         if let Some((_, most)) = too_many {
             return refuse(

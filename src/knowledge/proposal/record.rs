@@ -157,18 +157,19 @@ impl Proposal {
     pub(crate) fn shortfall<'a>(&self, approvers: impl Iterator<Item = &'a Party>) -> (u32, Option<&str>) {
         // An entry identifies an operator by its key, or an owner if each owner counts once.
         let mut counted = BTreeSet::new();
-        let mut required = self.required_owner.as_ref();
-        required.take_if(|owner| self.author.owner.as_ref() == Some(owner));
+        let mut missing_owner = self.required_owner.as_ref();
+        // The required owner has taken part if the author or any approver acts for it.
+        missing_owner.take_if(|owner| self.author.owner.as_ref() == Some(owner));
         for Party { owner, keyid, .. } in approvers.filter(|party| party.keyid != self.author.keyid) {
-            required.take_if(|required| owner.as_ref() == Some(required));
+            missing_owner.take_if(|missing| owner.as_ref() == Some(missing));
             if !self.needs_other_owners {
                 counted.insert((None, *keyid));
             } else if *owner != self.author.owner {
                 counted.insert((owner.as_ref(), KeyId::ZERO));
             }
         }
-        let counted = u32::try_from(counted.len()).unwrap_or(u32::MAX);
-        (self.approvals_needed.saturating_sub(counted), required.map(String::as_str))
+        let count = u32::try_from(counted.len()).unwrap_or(u32::MAX);
+        (self.approvals_needed.saturating_sub(count), missing_owner.map(String::as_str))
     }
 
     /// Returns whether an approval by this operator would bring the proposal closer to being approved.

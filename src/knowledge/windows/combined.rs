@@ -54,6 +54,7 @@ pub(crate) struct Continuity {
 }
 
 /// Returns the series in the form of rules 4. A summary of the earlier form counts as one sender's export.
+/// Returns `None` for an entry that only marks series as awaited or incomplete.
 pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSeries>> {
     let growth = |increase, values| {
         CombinedValue::Growth(Box::new(CombinedGrowth {
@@ -101,30 +102,41 @@ pub(super) fn read(
     let statistic = indicator.statistic;
     let mut series: Vec<&CombinedSeries> =
         matching.iter().map(Cow::as_ref).filter(|series| has_statistic(series, statistic)).collect();
-    let freshness = series.iter().map(|series| series.freshness).max();
-    let is_sampled = freshness == Some(Freshness::Sampled);
+    let best_freshness = series.iter().map(|series| series.freshness).max();
+    let is_sampled = best_freshness == Some(Freshness::Sampled);
     let reachable = matching.iter().filter(|series| series.freshness > Freshness::Unreachable);
     let interval = reachable.map(|series| series.interval).max();
-    let counts_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
-    let is_usable = match freshness {
+
+    // These increases count only in the window of their export, so an overdue series has none to give.
+    let is_counted_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
+
+    // READ-1, READ-2: unreachable series give no value by themselves. Overdue ones do only if no sample was
+    // lost.
+    let is_usable = match best_freshness {
         None | Some(Freshness::Unreachable | Freshness::LongUnreachable) => false,
-        Some(Freshness::Overdue) => is_complete && !counts_once && !query.needs_sample,
+        Some(Freshness::Overdue) => is_complete && !is_counted_once && !query.needs_sample,
         Some(Freshness::Carried) => !query.needs_sample,
         Some(Freshness::Sampled) => true,
     };
     if !is_usable {
         return ReportReading { is_complete, interval, ..ReportReading::default() };
     }
+
+    // READ-1: a pooled mean or quantile counts an unreachable series for only one lookback.
     series.retain(|series| series.freshness > Freshness::LongUnreachable || !is_pooled(indicator));
-    let count = series.len();
+    let count_with_unreachable = series.len();
+
+    // A model must not learn from old values, so a rate omits unreachable series and becomes a bound.
     if matches!(query.increases, IncreaseMode::Rate | IncreaseMode::Seconds { .. }) {
         series.retain(|series| series.freshness > Freshness::Unreachable);
     }
-    let is_exact = is_complete && series.len() == count;
+    let is_exact = is_complete && series.len() == count_with_unreachable;
     let mut increases = BTreeMap::new();
-    if counts_once && query.increases == IncreaseMode::InWindow {
+
+    // Sum the increases by age. Only the freshest series count, and unreachable ones, which widen the range.
+    if is_counted_once && query.increases == IncreaseMode::InWindow {
         series.retain(|series| {
-            Some(series.freshness) == freshness || series.freshness <= Freshness::Unreachable
+            Some(series.freshness) == best_freshness || series.freshness <= Freshness::Unreachable
         });
         let dated = series.iter().filter_map(|series| growth_of(series)).flat_map(|growth| &growth.increases);
         for (age, increase) in dated.filter(|(age, _)| age.windows().is_some()) {
@@ -152,7 +164,8 @@ fn is_pooled(indicator: &Indicator) -> bool {
         && (indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some())
 }
 
-/// Returns the bound that a value gives if samples may be missing (READ-2).
+/// Returns the one-sided bound that a value gives if samples may be missing, or `None` if it gives none
+/// (READ-2).
 fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) -> Option<Interval> {
     let is_gauge = |series: &&CombinedSeries| match series.value {
         CombinedValue::Level(level) => !matches!(level.doubt, LevelDoubt::Sum { .. }),
@@ -161,6 +174,7 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
     let is_partial =
         series.iter().any(|series| matches!(series.value, CombinedValue::Level(level) if level.is_partial));
     let has_bound = match (indicator.statistic, indicator.combine) {
+        // Missing samples can only add events.
         (Statistic::Increase, _) => true,
         // A lost sample would move the value in one direction, and a lost series in the other.
         (Statistic::Min, SeriesAggregation::Sum | SeriesAggregation::Max)
@@ -170,12 +184,16 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
         {
             false
         }
+        // Missing values could move a quantile or a pooled mean either way.
         (Statistic::P50 | Statistic::P90 | Statistic::P99, _) | (Statistic::Mean, SeriesAggregation::Sum) => {
             false
         }
+        // Missing values could move a histogram's mean either way. Among levels, a missing series can only
+        // raise the maximum.
         (Statistic::Mean, SeriesAggregation::Max) => {
             series.iter().all(|series| matches!(series.value, CombinedValue::Level(_)))
         }
+        // A missing gauge can only lower the minimum, but a missing sender could raise an up-down counter.
         (Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean, SeriesAggregation::Min) => {
             series.iter().all(is_gauge)
         }
@@ -187,7 +205,8 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
     has_bound.then(|| to_one_sided_interval(value, indicator))
 }
 
-/// Combines the statistic of several series (READ-1).
+/// Combines the statistic of several series (READ-1). An overdue series may have ended, so the resulting
+/// range covers the result both with and without it.
 fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
     let statistic = indicator.statistic;
     let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
@@ -203,12 +222,12 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
             // However extreme the overdue values are, a few of them cannot move a quantile far.
             let overdue =
                 series.iter().filter(|series| !is_certain(series)).filter_map(|series| growth_of(series));
-            let count = overdue
+            let overdue_count = overdue
                 .filter_map(|growth| growth.values.as_ref())
                 .map(|values| values.count.saturating_add(values.doubtful_count))
                 .fold(0, u64::saturating_add);
-            let limit = if statistic != Statistic::Mean && count > 0 {
-                pool(statistic, certain, count).unwrap_or(widest)
+            let limit = if statistic != Statistic::Mean && overdue_count > 0 {
+                pool(statistic, certain, overdue_count).unwrap_or(widest)
             } else {
                 widest
             };
@@ -218,18 +237,21 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         }
         SeriesAggregation::Sum => Quantity::plus,
     };
-    let both = |one: Interval, other: Interval| Interval {
+    let join_intervals = |one: Interval, other: Interval| Interval {
         low: join(one.low, other.low),
         median: join(one.median, other.median),
         high: join(one.high, other.high),
     };
-    let certain = certain.filter_map(value).reduce(both);
+    let certain = certain.filter_map(value).reduce(join_intervals);
     let has_certain = certain.is_some();
     let total = certain.into_iter().chain(overdue).reduce(|so_far, next| {
-        let with_or_without = hull(both(so_far, next), so_far);
+        let with_or_without = hull(join_intervals(so_far, next), so_far);
+        // If all series are overdue, any one of them may be the only one left.
         if has_certain { with_or_without } else { hull(with_or_without, next) }
     })?;
-    // A window's increases are separate events, whichever process counted them.
+
+    // READ-6: a sum may count a renamed series twice. That does not apply to a window's increases, which are
+    // separate events whichever process counted them.
     let counts_events = statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow;
     let doubled = if indicator.combine == SeriesAggregation::Sum && !counts_events {
         doubled_part(series, statistic, query)
@@ -248,16 +270,18 @@ fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) 
         values.sort_unstable_by_key(|value| Reverse(*value));
         values
     };
-    let mut kept = largest_first(Turnover::MayBeReplaced);
-    let count = kept.len();
-    let new = largest_first(Turnover::New).into_iter().zip(0..count);
+    let mut replaced_values = largest_first(Turnover::MayBeReplaced);
+    let replaced_count = replaced_values.len();
+    // Pair the n-th largest new series with the n-th largest one that it may have replaced.
+    let new = largest_first(Turnover::New).into_iter().zip(0..replaced_count);
     // It is unknown which gauge a further release repeats, so it is compared with the largest.
-    let further = if count > 0 { largest_first(Turnover::FurtherRelease) } else { Vec::new() };
+    let further = if replaced_count > 0 { largest_first(Turnover::FurtherRelease) } else { Vec::new() };
     let further = further.into_iter().map(|value| (value, 0));
     let mut doubled = Quantity::ZERO;
     for (value, index) in new.chain(further) {
-        doubled = doubled.plus(value.min(kept[index]).max(Quantity::ZERO));
-        kept[index] = kept[index].max(value);
+        // Only the larger value of a pair is certain, so the smaller one may be counted twice.
+        doubled = doubled.plus(value.min(replaced_values[index]).max(Quantity::ZERO));
+        replaced_values[index] = replaced_values[index].max(value);
     }
     doubled
 }
@@ -287,6 +311,7 @@ fn has_statistic(series: &CombinedSeries, statistic: Statistic) -> bool {
 
 /// Returns a statistic of one series, or `None` if the series has no such statistic.
 pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query: Query) -> Option<Interval> {
+    // A gauge's minimum and maximum widen to the last values of senders that may have ended.
     match (&series.value, statistic) {
         (
             CombinedValue::Level(level @ CombinedLevel { doubt: LevelDoubt::Gauge { min, .. }, .. }),
@@ -325,6 +350,7 @@ fn with_doubt(value: Quantity, level: &CombinedLevel, count: u64) -> Interval {
     Interval { low: value.minus(scaled(fall)), median: value, high: value.plus(scaled(rise)) }
 }
 
+/// Returns a counter's increase in the way that the query asks for.
 fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     let range = |certain: Quantity, possible: Quantity| Interval {
         high: certain.plus(possible.max(Quantity::ZERO)),
@@ -349,12 +375,14 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
         IncreaseMode::Seconds { unit } => {
             let count = growth.increase_at_rate(query.period);
             let amount = growth.values.as_ref().map_or(count, |values| values.sum_of(count)); // READ-5
+            // A value that cannot be converted to seconds could be anything from zero up.
             growth.unit.unwrap_or(unit).to_seconds(amount).map_or_else(|| ZERO.without_upper_bound(), at_rate)
         }
     }
 }
 
-/// Returns the mean or a quantile of the values of all these series together. There may be `doubtful` further values.
+/// Returns the mean or a quantile of the values of all these series together. `doubtful` is the number of
+/// further values that may or may not belong to them, which widens the range.
 fn pool<'a>(
     statistic: Statistic,
     series: impl Iterator<Item = &'a CombinedSeries>,
@@ -366,8 +394,11 @@ fn pool<'a>(
     let mut buckets = Buckets::default();
     let mut overdue_sum = Quantity::ZERO;
     let mut overdue_count = 0_u64;
+
+    // The highest quantile among the doubtful values. `None` means that it is unknown.
     let mut doubtful_high = (doubtful == 0).then_some(Quantity::ZERO);
     for series in series {
+        // Gauges and up-down counters contribute only to a mean. Histograms contribute to both.
         if is_mean && let CombinedValue::Level(level) = &series.value {
             sum = sum.plus(with_doubt(level.sum, level, level.samples));
             count = count.saturating_add(level.samples);
@@ -390,6 +421,8 @@ fn pool<'a>(
             buckets = buckets.merge(&values.buckets);
         }
     }
+
+    // Without any certain value, there is at most an upper bound.
     if count == 0 {
         if doubtful == 0 {
             return None;
@@ -399,10 +432,10 @@ fn pool<'a>(
             Some(_) | None => Some(ZERO.without_upper_bound()),
         };
     }
-    let all = count.saturating_add(doubtful);
+    let count_with_doubtful = count.saturating_add(doubtful);
     match statistic.quantile() {
         Some(thousandths) => {
-            let (low, high) = buckets.quantile_range(thousandths, all)?;
+            let (low, high) = buckets.quantile_range(thousandths, count_with_doubtful)?;
             // The quantile of a union is at most the highest of its parts.
             let of_parts = doubtful_high.zip(buckets.quantile_range(thousandths, count));
             let limit = of_parts.map_or(high, |(doubtful, (_, certain))| doubtful.max(certain));
@@ -411,10 +444,11 @@ fn pool<'a>(
         // OTLP allows a sum only for values that are not negative, so doubtful values at most dilute the mean.
         None => {
             let mean = Interval {
-                low: sum.low.divided_by(all)?.min(sum.low.divided_by(count)?),
+                low: sum.low.divided_by(count_with_doubtful)?.min(sum.low.divided_by(count)?),
                 median: sum.median.divided_by(count)?,
                 high: sum.high.divided_by(count)?,
             };
+            // Widen the range to the mean that includes the gauges' overdue senders.
             let with_overdue =
                 sum.median.plus(overdue_sum).divided_by(count.saturating_add(overdue_count))?;
             Some(hull(mean, Interval::point(with_overdue)))

@@ -159,14 +159,15 @@ impl<'a> CountedReports<'a> {
         named: BTreeSet<&'a SourceId>,
     ) -> Self {
         let counted = distinct.iter().map(|group| group.reports).sum();
-        let index = |group: &ReportGroup<'a>| {
-            let unheard = match group.missed {
+        let index_group = |group: &ReportGroup<'a>| {
+            // These are the sources whose samples may still be in flight.
+            let unconfirmed = match group.missed {
                 MissedSamples::Of(missed) => missed.unheard.resolve_bitmap(&named),
                 MissedSamples::Nothing | MissedSamples::Anything => UnconfirmedSources::Nobody,
             };
-            IndexedReport::new(rules, group.summary, unheard)
+            IndexedReport::new(rules, group.summary, unconfirmed)
         };
-        let indexed = distinct.iter().map(index).collect();
+        let indexed = distinct.iter().map(index_group).collect();
         Self { rules, size, counted, indexed, distinct, named }
     }
 
@@ -179,6 +180,8 @@ impl<'a> CountedReports<'a> {
             (MissedSamples::Of(MissedSources { named, unnamed, .. }), None) => {
                 named.is_empty() && unnamed.is_none()
             }
+            // `named` lists affected sources. `unnamed` is set if any source that the genesis does not name
+            // may be affected too.
             (MissedSamples::Of(MissedSources { named, unnamed, .. }), Some(source)) => {
                 !named.contains(source) && (unnamed.is_none() || self.named.contains(source))
             }
@@ -201,22 +204,23 @@ impl<'a> CountedReports<'a> {
         self.merge_indicator(indicator, IncreaseMode::InWindow)
     }
 
-    /// Merges an indicator's value like [`Self::merge_in_window`]. `rises` selects which counter increases
-    /// are included. Only rules 1 to 3 use it.
-    pub(crate) fn merge_indicator(&self, indicator: &Indicator, rises: IncreaseMode) -> MergeOutcome {
+    /// Merges an indicator's value like [`Self::merge_in_window`]. `increases` selects which counter
+    /// increases are included. Only rules 1 to 3 use it.
+    pub(crate) fn merge_indicator(&self, indicator: &Indicator, increases: IncreaseMode) -> MergeOutcome {
         let mut values = Vec::with_capacity(self.counted);
-        let mut silent = 0;
+        let mut without_samples = 0;
         for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
             if !self.is_usable_for_selector(group, &indicator.selector) {
                 continue;
             }
-            match indexed.indicator_value(indicator, rises) {
+            match indexed.indicator_value(indicator, increases) {
                 Some(value) => values.extend(std::iter::repeat_n(value, group.reports)),
-                None if indexed.proves_no_samples(&indicator.selector) => silent += group.reports,
+                None if indexed.proves_no_samples(&indicator.selector) => without_samples += group.reports,
+                // MERGE-11: the report may have missed the samples, so it does not count.
                 None => {}
             }
         }
-        self.merge(&mut values, silent)
+        self.merge(&mut values, without_samples)
     }
 
     /// Returns whether enough reports for a merge each list an awaited series that matches `selector`
@@ -272,6 +276,7 @@ impl<'a> CountedReports<'a> {
                     {
                         false
                     }
+                    // A missing value is a disagreement only if the report claims to have missed nothing.
                     (MergeOutcome::Value(_), None) => indexed.proves_no_samples(selector),
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
@@ -295,6 +300,7 @@ impl<'a> CountedReports<'a> {
         indexed: &IndexedReport<'_>,
         selector: &Selector,
     ) -> bool {
+        // A series is rare if at most half of the reports have it.
         let is_rare = |key: &SeriesKey, counts: fn(&SeriesSummary) -> bool| {
             let holders =
                 self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(counts));
@@ -303,11 +309,12 @@ impl<'a> CountedReports<'a> {
         let has_rare_series =
             indexed.matching_keys(selector).any(|key| is_rare(key, |series| !series.is_awaiting_sample()))
                 || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
-        let has_source = || match &selector.source {
+        let reports_source = || match &selector.source {
             Some(source) => has_source(&group.summary.series, source),
             None => !group.summary.series.is_empty(),
         };
-        self.rules.excuses_uneven_telemetry() && (has_rare_series || !has_source())
+        // A source that sends to only some replicas gives them extra series, and leaves the others with none.
+        self.rules.excuses_uneven_telemetry() && (has_rare_series || !reports_source())
     }
 
     /// Returns each report's values for these indicators (MERGE-8). Returns `None` if all reports are
@@ -321,6 +328,7 @@ impl<'a> CountedReports<'a> {
         // here.
         let mut selectors: Vec<_> = indicators.iter().map(|indicator| &indicator.selector).collect();
         selectors.retain(|selector| self.has_enough_reports_for(selector));
+        // Under rules 4, an expression reads each counter's newest export.
         let increases =
             if self.rules.tracks_senders() { IncreaseMode::Newest } else { IncreaseMode::InWindow };
         let reports = (self.distinct.iter().zip(&self.indexed))
@@ -356,36 +364,41 @@ impl<'a> CountedReports<'a> {
             })
             .collect();
         let mut values = Vec::with_capacity(self.counted);
-        let mut here = Vec::new();
+        let mut summaries = Vec::new();
         // All summaries are sorted by key, so one pass over them visits each series once.
         while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::peek_key).min() {
             let source = Some(&key.source);
-            here.clear();
-            let mut silent = 0;
+            summaries.clear();
+            let mut without_series = 0;
             for cursor in &mut cursors {
                 let summary = cursor.take_if_next(key).filter(|summary| !summary.is_awaiting_sample());
                 let group = cursor.group;
                 match summary {
                     Some(_) | None if !self.is_usable_for_source(group.missed, source) => {}
+                    // MERGE-14: a partial series gives only a bound, so it does not count.
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
-                    Some(summary) => here.push((summary, group.reports)),
+                    Some(summary) => summaries.push((summary, group.reports)),
                     // MERGE-12: a report with an earlier selection proves nothing about a series outside it.
                     None if group.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
-                    None if cursor.indexed.is_complete(source) => silent += group.reports,
+                    // MERGE-11: a missing series counts as "no samples" only if no samples can still be in
+                    // flight.
+                    None if cursor.indexed.is_complete(source) => without_series += group.reports,
                     None => {}
                 }
             }
             let mut statistics = BTreeMap::new();
             for statistic in Statistic::ALL {
                 values.clear();
-                let mut without = 0;
-                for (summary, reports) in &here {
+                let mut without_statistic = 0;
+                for (summary, reports) in &summaries {
                     match compute_statistic(self.rules, statistic, summary) {
                         Some(value) => values.extend(std::iter::repeat_n(value, *reports)),
-                        None => without += reports,
+                        None => without_statistic += reports,
                     }
                 }
-                if let MergeOutcome::Value(interval) = self.merge(&mut values, silent + without) {
+                if let MergeOutcome::Value(interval) =
+                    self.merge(&mut values, without_series + without_statistic)
+                {
                     statistics.insert(statistic, interval);
                 }
             }
@@ -401,32 +414,37 @@ impl<'a> CountedReports<'a> {
     }
 
     /// Merges one value per report into a median and an interval. `values` comes from the reports that have
-    /// samples, and `silent` is the number of usable reports without samples.
-    fn merge(&self, values: &mut [Interval], silent: usize) -> MergeOutcome {
+    /// samples, and `without_samples` is the number of usable reports without samples.
+    fn merge(&self, values: &mut [Interval], without_samples: usize) -> MergeOutcome {
         let faults = self.size.max_faults();
-        let counted = values.len() + silent;
+        let counted = values.len() + without_samples;
         if !has_enough_reports(self.size, counted) {
             return MergeOutcome::Unknown; // MERGE-2
         }
-        match silent.cmp(&values.len()) {
+        match without_samples.cmp(&values.len()) {
             // MERGE-3: a majority includes an honest report.
             Ordering::Greater => return MergeOutcome::NoSamples,
             Ordering::Equal => return MergeOutcome::Unknown, // MERGE-4
             Ordering::Less => {}
         }
-        let Some(last) = values.len().checked_sub(self.size.honest_majority_size()) else {
+
+        // Trimming f values from each end must leave at least one. This is the position of the last among
+        // those.
+        let Some(last_after_trimming) = values.len().checked_sub(self.size.honest_majority_size()) else {
             return MergeOutcome::Unknown; // MERGE-4
         };
         // MERGE-6: each missing report uses up one tolerated fault.
         let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted));
         let highest = values.len() - 1 - trimmed;
+
+        // The lower ends, the medians and the upper ends are each ranked separately.
         let mut nth = |index: usize, end: fn(&Interval) -> Quantity| {
             values.sort_unstable_by_key(end);
             end(&values[index])
         };
         MergeOutcome::Value(Interval {
             low: nth(trimmed, |value| value.low),
-            median: nth(faults + last / 2, |value| value.median), // MERGE-5
+            median: nth(faults + last_after_trimming / 2, |value| value.median), // MERGE-5
             high: nth(highest, |value| value.high),
         })
     }

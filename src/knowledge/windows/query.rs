@@ -51,7 +51,8 @@ pub(super) fn to_one_sided_interval(value: Interval, indicator: &Indicator) -> I
         (SeriesAggregation::Min, Statistic::Increase) => {
             Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
         }
-        // A hazard gauge that is present may be too low as well.
+        // The `lineage.` gauges count hazards. With missing events, one that is present may be too low as
+        // well.
         (SeriesAggregation::Min, _) if indicator.selector.name.starts_with("lineage.") => {
             Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
         }

@@ -45,15 +45,17 @@ pub(crate) struct AwaitedSeries<'a> {
 }
 
 impl<'a> AwaitedSeries<'a> {
+    /// Indexes the entries of a report that show which of its values may be incomplete.
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
         let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
         let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (key, _) in awaited() {
+            // This key is a wildcard for all series of one metric and source.
             if key.resource.iter().any(|(name, _)| name == PendingSeries::ANY_SERIES) {
                 unseen.entry(key.name.as_str()).or_default().insert(&key.source);
             }
         }
-        let index = |list: &'a IncompleteSeries| {
+        let index_single_series = |list: &'a IncompleteSeries| {
             let single_series = list.series.iter().filter(|key| !is_overflow(key));
             (list, SeriesLookup::new(rules, single_series.map(|key| (key, &()))))
         };
@@ -66,7 +68,7 @@ impl<'a> AwaitedSeries<'a> {
             series: SeriesLookup::new(rules, awaited()),
             unseen,
             overflows: SeriesLookup::new(rules, listed.filter(|key| is_overflow(key)).map(|key| (key, &()))),
-            incomplete: summary.incomplete_series().map(index),
+            incomplete: summary.incomplete_series().map(index_single_series),
             inexact: SeriesLookup::new(
                 rules,
                 summary.series.iter().filter(|(_, summary)| is_inexact(summary)),
@@ -76,6 +78,8 @@ impl<'a> AwaitedSeries<'a> {
 
     /// Returns whether the replica may have missed samples for the selector within the last lookback.
     fn may_lack_senders(&self, selector: &Selector) -> bool {
+        // An SDK's overflow series takes events from the other series of its metric. They are lost unless the
+        // selector matches it too.
         self.incomplete.as_ref().is_some_and(|(list, series)| {
             list.covers(selector)
                 || series.matching_values(selector).next().is_some()
@@ -177,18 +181,20 @@ impl<'a> IndexedReport<'a> {
         self.rules.partial_values_are_bounds() && self.partial.matching_values(selector).next().is_some()
     }
 
-    /// Reads an indicator under rules 4.
+    /// Reads an indicator under rules 4. The result is cached if the indicator has many candidate series.
     pub(super) fn read(&self, indicator: &Indicator, query: Query) -> ReportReading {
         let selector = &indicator.selector;
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
         let is_small = matching.size_hint().1.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
         let compute = || {
             let mut matching = Vec::from_iter(matching);
-            // A summary's quantiles are gauges with its name, but they are not among its values.
+            // A summary metric exports its quantiles as gauges with the same name, which would distort its
+            // mean. They are read only if nothing else matches, as when the selector asks for a quantile.
             if indicator.statistic == Statistic::Mean && !matching.iter().all(|(key, _)| is_quantile(key)) {
                 matching.retain(|(key, _)| !is_quantile(key));
             }
-            self.read_series(indicator, query, matching, indicator.combine == SeriesAggregation::Sum)
+            let is_total = indicator.combine == SeriesAggregation::Sum;
+            self.read_series(indicator, query, matching, is_total)
         };
         if is_small {
             return compute();
@@ -196,7 +202,8 @@ impl<'a> IndexedReport<'a> {
         self.readings.borrow_mut().entry((indicator.clone(), query)).or_insert_with(compute).clone()
     }
 
-    /// Like [`Self::read`], for only the series that the filter allows.
+    /// Like [`Self::read`], for only the series that the filter allows. It also returns their running totals,
+    /// which show later whether events were missed.
     pub(super) fn read_filtered(
         &self,
         indicator: &Indicator,
@@ -209,8 +216,10 @@ impl<'a> IndexedReport<'a> {
         let series = allowed.iter().filter_map(|(_, summary)| combined::to_combined(summary));
         let reachable = series.filter(|series| series.freshness > Freshness::Unreachable);
         let totals = Totals::sum(reachable.map(|series| series.totals));
-        let reading = self.read_series(indicator, query, allowed, *filter == LabelFilter::default());
+        let is_unfiltered = *filter == LabelFilter::default();
+        let reading = self.read_series(indicator, query, allowed, is_unfiltered);
         let list = self.awaited.incomplete.as_ref();
+        // Totals are useless if samples were lost, or if an overflow series has taken some of the events.
         let are_totals_exact =
             totals.is_some() && reading.is_complete && !self.awaited.has_overflow(selector, |_| true);
         let continuity = Continuity {
@@ -220,7 +229,9 @@ impl<'a> IndexedReport<'a> {
         ReportReading { continuity, ..reading }
     }
 
-    /// Reads an indicator from these series. An overflow series stands for many others, so only a total includes it.
+    /// Reads an indicator from these series. An SDK's overflow series merges many others, so it is included
+    /// only if `is_total` (the indicator sums all series). Otherwise its presence makes the reading
+    /// incomplete.
     fn read_series(
         &self,
         indicator: &Indicator,
@@ -237,26 +248,31 @@ impl<'a> IndexedReport<'a> {
         combined::read(indicator, query, &series, is_complete)
     }
 
-    /// Returns an indicator's value, or `None` if the report has no samples for it.
-    pub(super) fn indicator_value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
+    /// Returns an indicator's value, or `None` if the report has no samples for it. The result is cached if
+    /// the indicator has many candidate series.
+    pub(super) fn indicator_value(&self, indicator: &Indicator, increases: IncreaseMode) -> Option<Interval> {
         if self.rules.tracks_senders() {
-            return self.read(indicator, Query::new(rises)).value;
+            return self.read(indicator, Query::new(increases)).value;
         }
         let Indicator { selector, statistic, .. } = indicator;
         let selected = self.series.matching_values(selector);
         let awaited = self.awaited.series.matching_values(selector);
         let compute = || {
             let mut value = combine_series(self.rules, indicator, &selected)?;
+            // MERGE-14: since rules 3, a value from a report that may lack samples is only a bound.
             let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_no_samples(selector);
-            let awaits = match statistic {
+            // MERGE-17: awaited series did not export in this window. Their last value is used instead, but a
+            // quantile has none, and an increase that is summed over windows must count only once.
+            let uses_awaited = match statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
-                Statistic::Increase => rises == IncreaseMode::Newest,
+                Statistic::Increase => increases == IncreaseMode::Newest,
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
             };
-            if awaits && self.awaited.may_be_incomplete_for(selector) {
+            if uses_awaited && self.awaited.may_be_incomplete_for(selector) {
                 value = combine_with_awaited(self.rules, indicator, &selected, &awaited)?;
             }
-            if awaits || rises == IncreaseMode::Rate {
+            // These values must cover every sender, so a series that was never received makes them a bound.
+            if uses_awaited || increases == IncreaseMode::Rate {
                 is_exact &= !self.awaited.may_have_unreceived_series(selector);
             }
             Some(if is_exact { value } else { to_one_sided_interval(value, indicator) })
@@ -265,7 +281,7 @@ impl<'a> IndexedReport<'a> {
         if candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
             return compute();
         }
-        *self.cache.borrow_mut().entry((indicator.clone(), rises)).or_insert_with(compute)
+        *self.cache.borrow_mut().entry((indicator.clone(), increases)).or_insert_with(compute)
     }
 }
 
@@ -294,17 +310,18 @@ fn combine_series<'a>(
     selected: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
 ) -> Option<Interval> {
     let matching = || selected.clone();
-    let each = || matching().filter_map(|series| compute_statistic(rules, indicator.statistic, series));
-    let by_ends = |pick: fn(Quantity, Quantity) -> Quantity| {
-        each().reduce(|one, other| Interval {
+    let statistics = || matching().filter_map(|series| compute_statistic(rules, indicator.statistic, series));
+    let combine_with = |pick: fn(Quantity, Quantity) -> Quantity| {
+        statistics().reduce(|one, other| Interval {
             low: pick(one.low, other.low),
             median: pick(one.median, other.median),
             high: pick(one.high, other.high),
         })
     };
     match (indicator.combine, indicator.statistic) {
-        (SeriesAggregation::Min, _) => by_ends(Quantity::min),
-        (SeriesAggregation::Max, _) => by_ends(Quantity::max),
+        (SeriesAggregation::Min, _) => combine_with(Quantity::min),
+        (SeriesAggregation::Max, _) => combine_with(Quantity::max),
+        // For a mean or a quantile, "sum" pools the values of all series.
         (SeriesAggregation::Sum, Statistic::Mean) => {
             let mut sum = Quantity::ZERO;
             let mut count = 0_u64;
@@ -324,7 +341,7 @@ fn combine_series<'a>(
             quantile(rules, indicator.statistic, &all, count)
         }
         (SeriesAggregation::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
-            each().reduce(Interval::plus)
+            statistics().reduce(Interval::plus)
         }
     }
 }

@@ -90,10 +90,14 @@ impl SeriesSelection {
     #[must_use]
     pub fn new<'a>(selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
-        let mut asked: BTreeMap<u64, usize> = BTreeMap::new();
-        selectors.iter().flat_map(selector_index_terms).for_each(|term| *asked.entry(term).or_default() += 1);
+        let mut term_counts: BTreeMap<u64, usize> = BTreeMap::new();
+        selectors
+            .iter()
+            .flat_map(selector_index_terms)
+            .for_each(|term| *term_counts.entry(term).or_default() += 1);
+        // Index each selector under its rarest term, so that a lookup finds few candidates.
         let rarest = selectors.iter().enumerate().filter_map(|(position, selector)| {
-            Some((selector_index_terms(selector).min_by_key(|term| asked[term])?, position))
+            Some((selector_index_terms(selector).min_by_key(|term| term_counts[term])?, position))
         });
         Self { index: TermIndex::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
     }
@@ -209,6 +213,7 @@ impl TermIndex {
 
     /// Returns the entries of the selector's rarest term, or of the first one that has at most one entry.
     fn candidates(&self, selector: &Selector) -> &[(u64, usize)] {
+        // This avoids hashing the selector's terms.
         if self.0.is_empty() {
             return &[];
         }

@@ -180,8 +180,10 @@ impl TargetState {
         cooldown.plus(window.times(windows)).min(PLAN_HISTORY_RETENTION)
     }
 
-    /// Returns the recent plans that count towards hourly budgets (PLAN-43).
+    /// Returns the recent plans that count towards hourly budgets (PLAN-43). Under rules 4, a plan that has
+    /// certainly changed nothing does not count.
     pub fn charged_plans(&self, rules: Rules) -> impl Iterator<Item = &RecentPlan> {
+        // The state after each plan is the one that the next plan started from, or else the current one.
         let later_states = self.recent_plans.iter().skip(1).map(|plan| plan.from).chain([self.state]);
         self.recent_plans.iter().zip(later_states).filter_map(move |(plan, later)| {
             // A retry that is done in part leaves the state as it was.

@@ -43,24 +43,28 @@ pub(crate) fn compare(
     if reports.iter().all(|(_, summary)| std::ptr::eq(*summary, *first)) {
         return Vec::new();
     }
-    let mut series: BTreeMap<&SeriesKey, usize> = BTreeMap::new();
+    let mut report_counts: BTreeMap<&SeriesKey, usize> = BTreeMap::new();
     for key in reports.iter().flat_map(|(_, summary)| sampled_keys(summary)).filter(|key| is_read(key)) {
-        *series.entry(key).or_default() += 1;
+        *report_counts.entry(key).or_default() += 1;
     }
-    let is_common = |key: &SeriesKey| series.get(key).is_none_or(|reports| *reports > size.max_faults());
-    let common: BTreeSet<&SourceId> =
-        series.keys().filter(|key| is_common(key)).map(|key| &key.source).collect();
+
+    // A series in at most f reports may have been invented by faulty replicas. One without a count is not
+    // read, and so is never extra.
+    let is_extra = |key: &SeriesKey| report_counts.get(key).is_some_and(|count| *count <= size.max_faults());
+    let common_sources: BTreeSet<&SourceId> =
+        report_counts.keys().filter(|key| !is_extra(key)).map(|key| &key.source).collect();
     let mut uneven = Vec::new();
     for (replica, summary) in reports {
-        let own: BTreeSet<&SourceId> = sampled_keys(summary).map(|key| &key.source).collect();
-        let extra: BTreeSet<&SourceId> =
-            sampled_keys(summary).filter(|key| !is_common(key)).map(|key| &key.source).collect();
-        for (difference, sources) in
-            [(TelemetryDifference::Missing, &common - &own), (TelemetryDifference::Extra, extra)]
-        {
-            let of =
+        let own_sources: BTreeSet<&SourceId> = sampled_keys(summary).map(|key| &key.source).collect();
+        let extra_sources: BTreeSet<&SourceId> =
+            sampled_keys(summary).filter(|key| is_extra(key)).map(|key| &key.source).collect();
+        for (difference, sources) in [
+            (TelemetryDifference::Missing, &common_sources - &own_sources),
+            (TelemetryDifference::Extra, extra_sources),
+        ] {
+            let to_entry =
                 |source: &SourceId| UnevenTelemetry { replica: *replica, difference, source: source.clone() };
-            uneven.extend(sources.into_iter().take(MAX_SOURCES).map(of));
+            uneven.extend(sources.into_iter().take(MAX_SOURCES).map(to_entry));
         }
     }
     uneven

@@ -263,7 +263,8 @@ impl ConductState {
     }
 
     /// Validates and records a replica's signed counters about its peers (COND-S2 to COND-S5). Returns an
-    /// event for each link between replicas that went up or down.
+    /// event for each link between replicas that went up or down. `now` is the window that contains the
+    /// agreed time.
     pub(super) fn apply_statement(
         &mut self,
         statement: &ConductStatement,
@@ -285,6 +286,7 @@ impl ConductState {
                 let evidence = Evidence::from_contradiction(observer, first, second);
                 return Err(StatementRefusal::Contradicts(evidence.into()));
             }
+            // COND-S2: totals are cumulative, so a statement that is not newer adds nothing.
             if newest.header.window >= signed.header.window {
                 return Err(StatementRefusal::Refused(ReportRefusal::Duplicate)); // COND-S2
             }
@@ -322,10 +324,10 @@ impl ConductState {
     ) -> Vec<ConductFact> {
         let offender = evidence.offender();
         let now = now.unwrap_or_default();
-        // COND-D2: any evidence ends a drill.
+        // COND-D2: a real fault ends a drill, because both together could exceed the f tolerated faults.
         let mut facts = Vec::from_iter(self.end_drill(DrillEnd::Failure { replica: offender }));
         self.records[offender.as_usize()].record_offence(evidence, now, &self.settings);
-        // COND-M2: a new offence discards the signatures for a lift.
+        // COND-M2: operators who signed to lift the restrictions did so before this offence.
         self.motions.discard_signatures(&Motion::Lift { replica: offender });
         self.update_responses(&mut facts);
         // COND-T2: an offence raises the threat level without hysteresis.
@@ -345,11 +347,12 @@ impl ConductState {
         let mut facts = Vec::new();
         let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
         exempt_broken_links(&mut self.observers, self.size);
-        let observers = RecentObservers::new(&self.observers, self.size, &self.settings);
+        let recent_observers = RecentObservers::new(&self.observers, self.size, &self.settings);
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             record.advance_time(elapsed, now, &self.settings);
-            // COND-P5: patterns do not change while too few observers are fresh.
-            let Some(observers) = &observers else { continue };
+            // COND-P5: with fewer than f + 1 recent observers, all could be faulty, so patterns stay as they
+            // are.
+            let Some(observers) = &recent_observers else { continue };
             if exempt.contains(&replica) {
                 continue; // COND-D3: a drill must not cost its replicas any standing.
             }
@@ -357,8 +360,8 @@ impl ConductState {
                 participation.reported.contains(&replica),
                 participation.outlying.contains(&replica),
             );
-            let found = observers.detect_misbehaviour(replica, &record.logged, &record.patterns, now);
-            facts.extend(record.set_misbehaviour_patterns(replica, found));
+            let patterns = observers.detect_misbehaviour(replica, &record.logged, &record.patterns, now);
+            facts.extend(record.set_misbehaviour_patterns(replica, patterns));
             record.update_standing(observers.has_seen_votes(replica), participation.window);
         }
         self.observers.iter_mut().for_each(ObserverRecord::decay); // COND-S4
@@ -372,7 +375,8 @@ impl ConductState {
     /// Recomputes the sanctions against each replica, such as quarantine, and appends an entry to `facts` for
     /// each change (COND-R1 to COND-R5).
     fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
-        // COND-R2, COND-R3: each response applies to at most f replicas, those with the lowest rank.
+        // COND-R2, COND-R3: at most f replicas can be faulty, so each sanction applies to at most f: those
+        // with the lowest standing, and those that were quarantined first.
         let lowest_ranked = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
             let ranked: BTreeSet<_> = self
                 .indexed_records()
@@ -437,6 +441,7 @@ impl ConductState {
             }
             Motion::Lift { replica } => {
                 let record = record_of(replica)?;
+                // No more evidence against it is accepted in this epoch, so new offences would go unpunished.
                 if record.is_at_proof_limit() {
                     return refuse(format!(
                         "{replica} has too many offences in this epoch for its restrictions to be lifted: \
@@ -448,7 +453,7 @@ impl ConductState {
                 }
             }
             Motion::Quarantine { replica } => {
-                // COND-M3
+                // COND-M3: operators can only confirm a quarantine that the committee has proposed.
                 if !record_of(replica)?.responses.contains(&ConductResponse::QuarantineProposed) {
                     return refuse(format!(
                         "no quarantine is proposed for {replica}: one is proposed only after a persistent \
@@ -462,7 +467,7 @@ impl ConductState {
                 let Operator { name, owner, .. } = operator;
                 let is_run_by_owner =
                     |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
-                // COND-M1
+                // COND-M1: a drill needs the consent of its replicas' owners, so no other signature counts.
                 if !drill.replicas.iter().any(is_run_by_owner) {
                     return refuse(format!(
                         "{name} acts for {owner}, who runs none of the drill's replicas; only an operator \
@@ -508,7 +513,8 @@ impl ConductState {
         let now = now.unwrap_or_default();
         let mut facts = Vec::new();
         self.motions.drop_expired_signatures(now);
-        if !self.motions.record_signature(motion, request, parties.operators) {
+        let has_passed = self.motions.record_signature(motion, request, parties.operators);
+        if !has_passed {
             return facts;
         }
         match motion {
@@ -552,6 +558,7 @@ impl ConductState {
             self.drill_cooldown = self.drill_cooldown.saturating_sub(1);
             return None;
         };
+        // Only the drill's own replicas are expected to fail. Any other failure is real.
         let has_failed = |(replica, record): &(ReplicaIndex, &ReplicaRecord)| {
             !drill.replicas.contains(replica)
                 && (record.is_suspect() || !participation.reported.contains(replica))
@@ -598,7 +605,8 @@ impl ConductState {
             record.is_distrusted() || record.responses.contains(&ConductResponse::RemovalProposed)
         });
         let recommended = self.threat.level().protocol();
-        // With an offender in the committee, the cluster switches only to the protocol for threat level high.
+        // A malicious replica could exploit PBFT's stable leader. So with an offender in the committee, the
+        // cluster switches only to the protocol for threat level high.
         let is_protocol_allowed = !has_offender || recommended == ThreatLevel::High.protocol();
         if !self.settings.switch || self.drill().is_some() || !is_protocol_allowed {
             return None;
@@ -626,16 +634,18 @@ impl ConductState {
 
     /// Carries the conduct state over to the next epoch (COND-G5).
     pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
-        let retires = |(index, key): &(ReplicaIndex, &PublicKey)| {
+        let is_retired = |(index, key): &(ReplicaIndex, &PublicKey)| {
             after.committee.index_of(key).is_none() && before.operators.owner_of(*index).is_some()
         };
-        let mut retired: Vec<_> = before.committee.iter().filter(retires).map(|(index, _)| index).collect();
+        let mut retired: Vec<_> =
+            before.committee.iter().filter(is_retired).map(|(index, _)| index).collect();
         retired.sort_by_key(|index| self.records[index.as_usize()].standing());
         let record_for = |(index, key)| {
             if let Some(former) = before.committee.index_of(key) {
                 return self.records[former.as_usize()].for_next_epoch();
             }
-            // A new key inherits the lowest standing among the keys that its owner retires.
+            // A new key inherits the lowest standing among the keys that its owner retires, so that replacing
+            // a key does not restore the standing.
             let owner = after.operators.owner_of(index);
             match retired.iter().position(|former| before.operators.owner_of(*former) == owner) {
                 Some(position) => self.records[retired.remove(position).as_usize()].for_replacement_key(),
@@ -647,7 +657,7 @@ impl ConductState {
         self.observers = vec![ObserverRecord::default(); self.size.replicas()];
         let is_standby_root = self.standby.start_next_epoch(after.committee.root());
         if !is_standby_root {
-            // COND-M1: only a standby root keeps the pending votes.
+            // COND-M1: any other root may change the replicas that the pending votes refer to.
             self.motions = PendingOperatorVotes::default();
         }
         self.end_drill(DrillEnd::EpochEnded);

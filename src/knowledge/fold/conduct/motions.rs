@@ -58,6 +58,7 @@ impl PendingOperatorVotes {
         open
     }
 
+    /// Returns the owners that have signed for a motion, and the number of owners that still must.
     fn count_signatures(&self, motion: &Motion, operators: &Operators) -> OpenMotion {
         let signers = self.0.iter().filter(|(_, (signed, _))| signed == motion);
         let signed_for: BTreeSet<String> =
@@ -66,6 +67,7 @@ impl PendingOperatorVotes {
             Motion::Settings { .. } | Motion::Lift { .. } | Motion::Quarantine { .. } => {
                 operators.required_owner_count().saturating_sub(signed_for.len())
             }
+            // The owner of each replica in the drill must consent.
             Motion::Drill { drill } => {
                 let owners: BTreeSet<_> =
                     drill.replicas.iter().map(|replica| operators.owner_of(*replica)).collect();
@@ -74,6 +76,7 @@ impl PendingOperatorVotes {
                     .filter(|owner| owner.is_none_or(|owner| !signed_for.contains(owner)))
                     .count()
             }
+            // Any single operator may end a drill.
             Motion::EndDrill {} => 0,
         };
         OpenMotion { motion: motion.clone(), signed_for, missing }

@@ -61,7 +61,8 @@ impl ObserverRecord {
     }
 
     /// Records the observer's next conduct statement. Returns an event for each link to a peer that went up
-    /// or down, or `None` if the statement's totals are invalid or have decreased.
+    /// or down, or `None` if the statement's totals are invalid or have decreased. `totals` is `None` if they
+    /// could not be decoded, and `exempt` holds the replicas of a recent drill.
     pub(super) fn apply_statement(
         &mut self,
         signed: SignedConduct,
@@ -70,20 +71,25 @@ impl ObserverRecord {
         exempt: &BTreeSet<ReplicaIndex>,
     ) -> Option<Vec<ConductFact>> {
         let observer = signed.header.observer;
+
+        // Keep even an invalid statement, because a second one for the same window is evidence.
         self.newest = Some(signed);
         let totals = totals?;
         let increases = totals.increase_since(&self.totals)?;
         self.totals = totals;
         let silent_before: BTreeSet<_> = self.silent_peers().collect();
         self.update_silent_peers(&increases, size.indices().filter(|peer| *peer != observer));
-        // COND-S5, COND-D3: counts are ignored for silent peers, and for the replicas of a drill.
+
+        // COND-S5, COND-D3: a broken link or a drill is not misbehaviour, so ignore the counts that they
+        // affect.
         let is_counted = |peer| {
             self.receives_steadily_from(peer) && !exempt.contains(&peer) && !exempt.contains(&observer)
         };
-        let new = increases
+        let scaled_increases = increases
             .iter()
             .map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(INCIDENT_FIXED_POINT_SCALE)));
-        self.recent = self.recent.iter().chain(new).filter(|(peer, ..)| is_counted(*peer)).collect();
+        self.recent =
+            self.recent.iter().chain(scaled_increases).filter(|(peer, ..)| is_counted(*peer)).collect();
         self.fresh_for = MAX_STATEMENT_AGE_WINDOWS;
         let silent_now: BTreeSet<_> = self.silent_peers().collect();
         let link = |peer: &ReplicaIndex| ConductFact::Link {
@@ -132,13 +138,14 @@ pub(super) fn exempt_broken_links(observer_records: &mut [ObserverRecord], size:
     use ConductCounter::{
         ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,
     };
-    let misses = |observer: ReplicaIndex, peer| {
+    let receives_nothing_from = |observer: ReplicaIndex, peer| {
         let observer_record = &observer_records[observer.as_usize()];
         observer_record.has_recent_statement()
             && observer_record.silences.get(&peer) == Some(&SILENT_PEER_BITMASK)
     };
-    let has_broken_link =
-        |one: &ReplicaIndex| size.indices().any(|other| misses(*one, other) && misses(other, *one));
+    let has_broken_link = |one: &ReplicaIndex| {
+        size.indices().any(|other| receives_nothing_from(*one, other) && receives_nothing_from(other, *one))
+    };
     let exempt: BTreeSet<_> = size.indices().filter(has_broken_link).collect();
     let is_excused = |peer, counter| {
         exempt.contains(&peer)

@@ -49,17 +49,19 @@ impl ConductState {
                 observed.entry(observer).or_default().insert(counter, count);
             }
         }
-        let merge = |counter: &ConductCounter| {
+        let merge_counts = |counter: &ConductCounter| {
             let mut counts: Vec<u64> =
                 observed.values().filter_map(|counts| counts.get(counter).copied()).collect();
             counts.sort_unstable_by(|one, other| other.cmp(one));
             // COND-P2: at least one honest observer has reached the (f + 1)-th largest count.
             Some((*counter, *counts.get(self.size.max_faults())?))
         };
-        let mut kinds = BTreeSet::new();
-        // The case contains only the first proof of each kind.
-        let proofs = log.iter().filter(|proven| proven.offender == replica && kinds.insert(proven.kind));
-        let document = |proven: ProvenOffence<'_>| {
+        let mut included_kinds = BTreeSet::new();
+
+        // One proof of each kind is enough, and keeps the document small.
+        let proofs =
+            log.iter().filter(|proven| proven.offender == replica && included_kinds.insert(proven.kind));
+        let to_document = |proven: ProvenOffence<'_>| {
             let verified = VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?;
             String::from_utf8(verified.to_json()).ok()
         };
@@ -71,10 +73,10 @@ impl ConductState {
             keyid: committee.key(replica)?.id(),
             summary: self.summary(replica, operators)?,
             respond: self.settings.respond,
-            merged: ConductCounter::VARIANTS.iter().filter_map(merge).collect(),
+            merged: ConductCounter::VARIANTS.iter().filter_map(merge_counts).collect(),
             observed,
             reach: self.reachability(),
-            proofs: proofs.filter_map(document).collect(),
+            proofs: proofs.filter_map(to_document).collect(),
         })
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: a pattern that is based on observers' counts was reported by at least one honest observer.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::observer_record::{INCIDENT_FIXED_POINT_SCALE, ObserverRecord, decay_count};
 use crate::conduct::{ActivePattern, ConductPattern, ConductSettings};
@@ -66,6 +66,7 @@ impl IncidentCount {
             Self::Ratio(incidents, opportunities) => (incidents, opportunities, min_percent),
             Self::Absolute(incidents, opportunities) => (incidents, opportunities, 0),
         };
+        // The lower bounds keep the result within 100% and avoid a division by zero.
         let total = opportunities.max(incidents).max(1);
         let percent = u8::try_from((u128::from(incidents) * 100).div_ceil(u128::from(total))).ok()?;
         let is_significant = if is_active {
@@ -100,7 +101,8 @@ impl<'a> RecentObservers<'a> {
         (fresh.len() >= size.weak_quorum()).then_some(Self { fresh, size, settings })
     }
 
-    /// Returns the kinds of repeated misbehaviour that a replica currently shows.
+    /// Returns the kinds of repeated misbehaviour that a replica currently shows. `logged` counts the
+    /// incidents that the log shows, and `before` holds the patterns of the previous evaluation.
     pub(super) fn detect_misbehaviour(
         &self,
         replica: ReplicaIndex,
@@ -111,10 +113,13 @@ impl<'a> RecentObservers<'a> {
         let needed = self.settings.required_observers(self.size);
         let sensitivity = self.settings.sensitivity;
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
+
+        // For each pattern, the observers that report it, each with the percentage that it saw.
         let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
         let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
-        // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
-        // replicas.
+
+        // COND-P3: the silence is selective if an honest replica still receives messages. If this replica is
+        // faulty, any f other receivers include an honest one.
         let silence_pattern = if receivers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {
@@ -129,7 +134,7 @@ impl<'a> RecentObservers<'a> {
                 accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
-        let active = |pattern, percent, witnesses| {
+        let build_pattern = |pattern, percent, witnesses| {
             let since_ms = before.get(&pattern).map_or(now, |active| active.since_ms);
             ActivePattern { pattern, since_ms, witnesses, percent }
         };
@@ -139,18 +144,18 @@ impl<'a> RecentObservers<'a> {
             accusations.sort_unstable_by(|one, other| other.cmp(one));
             let Some(&(percent, _)) = accusations.get(needed - 1) else { continue };
             let witnesses = accusations.into_iter().map(|(_, observer)| observer).collect();
-            found.insert(pattern, active(pattern, percent, witnesses));
+            found.insert(pattern, build_pattern(pattern, percent, witnesses));
         }
         // COND-P4: the log shows these patterns, so they need no observers.
         for (pattern, incidents) in logged_incidents(logged) {
             if let Some(percent) =
                 incidents.percent_if_significant(sensitivity, before.contains_key(&pattern))
             {
-                found.insert(pattern, active(pattern, percent, [].into()));
+                found.insert(pattern, build_pattern(pattern, percent, BTreeSet::new()));
             }
         }
         if found.contains_key(&ConductPattern::Absent) {
-            // COND-P3: an absent replica shows no other pattern.
+            // COND-P3: being down explains the other patterns, so report only the absence.
             found.retain(|pattern, _| *pattern == ConductPattern::Absent);
         }
         found
@@ -176,7 +181,7 @@ fn median_messages(record: &ObserverRecord) -> u64 {
 }
 
 /// Returns the incident count for each kind of misbehaviour, according to one observer's recent counts
-/// (COND-P1).
+/// (COND-P1). `median` is the number of messages that the observer received from its median peer.
 fn observed_incidents(
     record: &ObserverRecord,
     replica: ReplicaIndex,
@@ -187,21 +192,21 @@ fn observed_incidents(
         VotesLate, VotesWithheld,
     };
     let recent = |counter| record.recent.get(replica, counter);
-    let share = |shown, of| IncidentCount::Ratio(recent(shown), recent(of));
+    let ratio = |incidents, opportunities| IncidentCount::Ratio(recent(incidents), recent(opportunities));
     // Halve the vote counts: a replica votes several times for each turn as leader, and skips a vote whenever
     // the others were faster.
-    let of_votes = |shown| IncidentCount::Ratio(recent(shown) / 2, recent(VotesAwaited) / 2);
+    let vote_ratio = |incidents| IncidentCount::Ratio(recent(incidents) / 2, recent(VotesAwaited) / 2);
     let unsound = ConductCounter::UNSOUND.into_iter().map(recent).fold(0, u64::saturating_add);
-    let flood = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_THRESHOLD_MULTIPLIER));
+    let excess_messages = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_THRESHOLD_MULTIPLIER));
     [
-        (ConductPattern::WithholdsVotes, of_votes(VotesWithheld)),
-        (ConductPattern::LateVotes, of_votes(VotesLate)),
-        (ConductPattern::WithholdsProposals, share(ProposalsWithheld, ProposalsAwaited)),
-        (ConductPattern::LateProposals, share(ProposalsLate, ProposalsAwaited)),
+        (ConductPattern::WithholdsVotes, vote_ratio(VotesWithheld)),
+        (ConductPattern::LateVotes, vote_ratio(VotesLate)),
+        (ConductPattern::WithholdsProposals, ratio(ProposalsWithheld, ProposalsAwaited)),
+        (ConductPattern::LateProposals, ratio(ProposalsLate, ProposalsAwaited)),
         (
             ConductPattern::Flooding,
             IncidentCount::Absolute(
-                flood / FLOOD_MESSAGES_PER_INCIDENT,
+                excess_messages / FLOOD_MESSAGES_PER_INCIDENT,
                 recent(Messages) / FLOOD_MESSAGES_PER_INCIDENT,
             ),
         ),

@@ -122,12 +122,12 @@ impl ReplicaRecord {
     /// Checks that evidence of this alleged offence is new and within the limits on the number of proofs
     /// (COND-G2).
     pub(super) fn check_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
-        let has_enough =
+        let is_kind_at_limit =
             self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS_PER_KIND);
         if self.counted.contains(&offence_digest(claim)) {
             return Err(EvidenceRefusal::Duplicate);
         }
-        if has_enough || self.is_at_proof_limit() {
+        if is_kind_at_limit || self.is_at_proof_limit() {
             return Err(EvidenceRefusal::Enough);
         }
         Ok(())
@@ -141,6 +141,8 @@ impl ReplicaRecord {
         now: UnixMillis,
         settings: &ConductSettings,
     ) {
+        // Evidence that arrives while `offence_left` runs belongs to the same offence, and costs nothing
+        // more.
         let is_new_offence = self.offence_left == Millis::ZERO;
         if is_new_offence {
             self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
@@ -248,9 +250,9 @@ impl ReplicaRecord {
                 self.lost_to_patterns.saturating_add(STANDING_SCALE).min(MAX_PATTERN_COST);
         } else if has_voted {
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
-                let returned = (u128::from(*lost) * u128::from(window.as_millis()))
+                let recovered = (u128::from(*lost) * u128::from(window.as_millis()))
                     .div_ceil(STANDING_RECOVERY_TIME_CONSTANT_MS);
-                *lost = lost.saturating_sub(u64::try_from(returned).unwrap_or(u64::MAX));
+                *lost = lost.saturating_sub(u64::try_from(recovered).unwrap_or(u64::MAX));
             }
             self.count_down_quarantine(window); // COND-R3: a window with good votes counts double.
         }
@@ -266,6 +268,7 @@ impl ReplicaRecord {
                 responses.insert(ConductResponse::QuarantineProposed);
             }
         }
+        // COND-R5: two kinds of proven offence, or repeated quarantines, are grounds for removal.
         if self.offence_kinds().len() >= 2 || self.quarantines >= QUARANTINES_BEFORE_REMOVAL {
             responses.insert(ConductResponse::RemovalProposed);
         }
@@ -273,7 +276,7 @@ impl ReplicaRecord {
     }
 
     /// Replaces the sanctions against the replica, such as quarantine. Returns an event for each change to
-    /// these sanctions or to the replica's standing.
+    /// these sanctions or to the replica's standing. `is_enforced` is the owners' `respond` setting.
     pub(super) fn set_penalties(
         &mut self,
         replica: ReplicaIndex,
@@ -309,6 +312,7 @@ impl ReplicaRecord {
         if self.quarantines > 1 {
             reasons.push(format!("{} quarantines", self.quarantines));
         }
+        // A low standing can outlast the offences and patterns that caused it.
         if reasons.is_empty() {
             reasons.push(format!("a standing of {}", self.standing()));
         }
@@ -316,7 +320,8 @@ impl ReplicaRecord {
     }
 
     /// Restores the replica's full standing, and clears its patterns of misbehaviour and its quarantines
-    /// (COND-M2). Proven offences stay in its record, but do not count again.
+    /// (COND-M2). Proven offences stay in its record, but do not count again. Returns an event for each
+    /// pattern that ended.
     pub(super) fn restore_standing(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
         let ended = self.set_misbehaviour_patterns(replica, MisbehaviourPatterns::new());
         self.lost_to_offences = 0;

@@ -53,15 +53,17 @@ impl PresignedRootQueue {
             Some((_, envelope)) => Some(VerifiedRoot::verify_pinned(envelope).map_err(not_verified)?),
             None => None,
         };
-        let before = last.as_ref().map_or(in_force, |last| EpochContext {
+        let predecessor = last.as_ref().map_or(in_force, |last| EpochContext {
             operators: last.operators(),
             committee: last.committee(),
             ..in_force
         });
-        let next = verify(before)?;
+        let next = verify(predecessor)?;
         let committee = next.committee();
         let keys = |committee: &Committee| Vec::from_iter(committee.iter().map(|(_, key)| *key));
-        if keys(committee) != keys(before.committee)
+
+        // A standby root takes effect unattended, so it may not change the replicas or the rules.
+        if keys(committee) != keys(predecessor.committee)
             || next.root().recovery.is_some()
             || next.root().rules != Some(in_force.genesis.rules.number())
         {
@@ -69,7 +71,7 @@ impl PresignedRootQueue {
                 "it must have the same replicas and rules as the previous root",
             ));
         }
-        if committee.protocol() == before.committee.protocol() {
+        if committee.protocol() == predecessor.committee.protocol() {
             return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
         }
         if committee.protocol() == Protocol::ChainedHotStuff {

@@ -43,10 +43,11 @@ impl ThreatLevelTracker {
         self.indicated_levels.push(danger);
         self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL));
         // The newest `count` levels, or none until there have been that many evaluations.
-        let newest =
+        let last_levels =
             |count| self.indicated_levels.rchunks_exact(count).next().unwrap_or_default().iter().copied();
-        let higher = newest(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
-        let lower = newest(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
+        // The level moves only as far as all of the recent evaluations agree, so that it does not flap.
+        let higher = last_levels(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
+        let lower = last_levels(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
         let level = higher.or(lower)?;
         Some(self.record_level_change(ThreatChange { at_ms: now, level, reasons, switch: None }))
     }
@@ -62,6 +63,7 @@ impl ThreatLevelTracker {
         if danger <= self.level() {
             return None;
         }
+        // The evaluations from before the offence must not lower the level again.
         self.indicated_levels.clear();
         Some(self.record_level_change(ThreatChange { at_ms: now, level: danger, reasons, switch: None }))
     }

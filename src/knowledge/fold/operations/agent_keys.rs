@@ -21,7 +21,8 @@ pub(super) enum KeyHome<'a> {
 }
 
 impl OperatorState {
-    /// Returns each target or pattern that the request names, with its controls after the request.
+    /// Returns each target or pattern that the request names, with its controls after the request. It stores
+    /// nothing. An action that is not about agent keys gives an empty list.
     pub(super) fn changed_keys<'a>(
         &self,
         action: &OperatorAction,
@@ -68,6 +69,8 @@ impl OperatorState {
         genesis: &'a Genesis,
     ) -> Result<(KeyHome<'a>, &TargetControls), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
+
+        // A request names a pattern by the ID of its stand-in, a placeholder target for all its members.
         let (home, owner, controls) = if let Some(pattern) = genesis.pattern_for_stand_in(id) {
             (KeyHome::Pattern(pattern.name()), &pattern.owner, self.pattern_controls(pattern.name()))
         } else {
@@ -81,7 +84,8 @@ impl OperatorState {
             (KeyHome::Target(index), &target.owner, self.target(index))
         };
         if *owner != operator.owner {
-            return Err(not_permitted_refusal(operator, id, owner, ""));
+            let no_hint = "";
+            return Err(not_permitted_refusal(operator, id, owner, no_hint));
         }
         Ok((home, controls.ok_or_else(unknown)?))
     }

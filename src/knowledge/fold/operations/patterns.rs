@@ -38,11 +38,14 @@ impl OperatorState {
     /// Adds the keys of new patterns, and drops those of removed ones. A new pattern gets the stops of the present
     /// and removed patterns from which it takes over names, and the stops of all targets.
     pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis, operators: &Operators) {
-        let mut known = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
+        let mut previous = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
+        // The stops for a pattern's future members are stored like those of a removed target, under a
+        // placeholder ID (the pattern's stand-in).
         let stopped_patterns = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
         let stopped_patterns =
             Vec::from_iter(stopped_patterns.map(|(id, stops)| (display_name(id), stops.clone())));
-        let new_patterns = || genesis.patterns().iter().filter(|pattern| !known.contains_key(pattern.name()));
+        let new_patterns =
+            || genesis.patterns().iter().filter(|pattern| !previous.contains_key(pattern.name()));
         for (name, stops) in stopped_patterns {
             for pattern in new_patterns().filter(|pattern| pattern.may_overlap(&name)) {
                 self.removed
@@ -54,11 +57,13 @@ impl OperatorState {
                 self.stops_of_all.add_to(controls, |by| operators.scope_of(by).overlaps(pattern.name()));
             });
         }
-        known.retain(|name, _| genesis.pattern(name).is_some());
-        self.patterns.extend(known);
+        // A pattern that stays keeps its bound keys.
+        previous.retain(|name, _| genesis.pattern(name).is_some());
+        self.patterns.extend(previous);
     }
 
-    /// Sets the keys and stops of a target that was added or changed. `former` is its previous definition.
+    /// Sets the agent keys and inherited stops of a target that was added or changed. The target is either a
+    /// pattern's member or a row, which the policy file declares. `former` is its previous definition.
     pub(in crate::fold) fn update_member(
         &mut self,
         index: usize,
@@ -69,7 +74,8 @@ impl OperatorState {
     ) {
         let is_new = former.is_none();
         let may_stop = |by| operators.scope_of(by).covers(&target.id);
-        // A row takes the place of a member, so it gets the stops that the member would have got.
+
+        // A new target whose name a pattern covers gets the stops for that pattern's future members.
         if is_new
             && let Some(pattern) = genesis.covering_pattern(&target.id)
             && let Some(stops) = self.removed.0.get(&pattern.stand_in_id()).cloned()
@@ -77,6 +83,8 @@ impl OperatorState {
         {
             stops.add_to(controls, may_stop);
         }
+
+        // A member has exactly the keys of its pattern.
         if let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) {
             let keys = self.pattern_keys(pattern.name());
             if let Some(controls) = self.target_mut(index) {
@@ -84,6 +92,8 @@ impl OperatorState {
             }
             return;
         }
+
+        // A new row inherits each stop of all targets.
         if is_new && let Some(controls) = self.targets.get_mut(index) {
             self.stops_of_all.add_to(Arc::make_mut(controls), may_stop);
         }
@@ -128,12 +138,15 @@ impl OperatorState {
 
     /// Checks that no new target or pattern starts with a key that was unbound, and is bound to nothing else (FOLD-M10).
     pub(super) fn check_new_keys(&self, current: &Genesis, wanted: &Genesis) -> Result<(), OperatorRefusal> {
-        let of_present = self.controls_of_key_homes(current).flat_map(TargetControls::unbound_keys);
-        let unbound: BTreeSet<KeyId> = of_present.chain(self.recently_unbound.iter().copied()).collect();
+        let unbound_from_present = self.controls_of_key_homes(current).flat_map(TargetControls::unbound_keys);
+        let unbound: BTreeSet<KeyId> =
+            unbound_from_present.chain(self.recently_unbound.iter().copied()).collect();
         let bound: BTreeSet<KeyId> = self.all_bound_keys(current).map(PublicKey::id).collect();
+        // Members use their pattern's keys. A declared target that replaces a member brings its own, so it
+        // counts as new.
         let is_new = |target: &&Target| {
             target.pattern().is_none()
-                && current.target(&target.id).is_none_or(|known| known.pattern().is_some())
+                && current.target(&target.id).is_none_or(|existing| existing.pattern().is_some())
         };
         let targets = wanted.present_targets().map(|(_, target)| target).filter(is_new);
         let patterns = wanted.patterns().iter().filter(|pattern| current.pattern(pattern.name()).is_none());

@@ -38,30 +38,32 @@ impl OperatorState {
         parties: EpochContext<'_>,
     ) -> Result<LiftedStops, OperatorRefusal> {
         let mut lifted = LiftedStops::new();
-        let mut first_unseen = None;
+        let mut first_unseen_refusal = None;
         for target in self.select_for_resume(targets, operator, parties)? {
             let is_owner = operator.owner == target.owner;
             let mut stops = BTreeSet::new();
-            let mut unseen = None;
+            let mut unseen_refusal = None;
+            // The target's owner may lift any stop. Other operators may lift only their own.
             for (by, stop) in target.stops.iter().filter(|(by, _)| is_owner || **by == operator.key.id()) {
                 if seen.get(by).is_some_and(|seen| *seen >= stop.counter) {
                     stops.insert(*by);
                 } else {
-                    unseen = Some(stopped_later_refusal(target.id, *by, parties.operators));
+                    unseen_refusal = Some(stopped_later_refusal(target.id, *by, parties.operators));
                 }
             }
-            let resumes_without_stop = target.is_resumable && is_owner && target.stops.is_empty(); // FOLD-S10
+            // FOLD-S10: the owner may also resume a target that is not stopped, to end its backoff or halt.
+            let resumes_without_stop = target.is_resumable && is_owner && target.stops.is_empty();
             if !stops.is_empty() || resumes_without_stop {
                 lifted.insert(target.id.clone(), stops);
             } else if matches!(targets, TargetSelection::These(_)) {
-                return Err(unseen.unwrap_or_else(|| nothing_to_resume_refusal(&target, operator)));
+                // A request that names its targets succeeds for all or none. "All targets" skips this one.
+                return Err(unseen_refusal.unwrap_or_else(|| nothing_to_resume_refusal(&target, operator)));
             }
-            first_unseen = first_unseen.or(unseen);
+            first_unseen_refusal = first_unseen_refusal.or(unseen_refusal);
         }
         if lifted.is_empty() {
-            return Err(
-                first_unseen.unwrap_or_else(|| OperatorRefusal::NothingToResume(operator.name.clone()))
-            );
+            return Err(first_unseen_refusal
+                .unwrap_or_else(|| OperatorRefusal::NothingToResume(operator.name.clone())));
         }
         Ok(lifted)
     }
@@ -76,10 +78,13 @@ impl OperatorState {
         let scope = parties.operators.scope_of(operator.key.id());
         let is_selected = |id: &TargetId| match targets {
             TargetSelection::All(_) => {
+                // A stand-in is the entry that holds the stops of a pattern's future members.
                 scope.covers(id) || (is_stand_in(id) && scope.overlaps(&display_name(id)))
             }
             TargetSelection::These(names) => names.contains(id),
         };
+
+        // `target_indexes` would refuse the names of removed targets as unknown.
         let mut without_removed = targets.clone();
         if let TargetSelection::These(names) = &mut without_removed {
             names.retain(|name| !self.removed.0.contains_key(name));

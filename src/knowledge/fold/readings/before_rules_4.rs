@@ -57,14 +57,15 @@ impl IndicatorHistory {
         };
         let since = last.end_time(parameters.window);
         let age = window.end_time(parameters.window).since(since);
-        // With staggered exports, the interval is learned only after two rounds. Until then, use the recent
-        // distances, so that a condition's hold time does not restart in every gap.
+        // If senders export in different windows, the interval is learned only after two rounds of exports.
+        // Until then, use the longest recent gap, so that a condition's hold time does not restart in every
+        // gap.
         let is_learning =
             self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
-        let recent = self
+        let gaps_while_learning = self
             .recent_sample_intervals(None, parameters)
             .filter(|distance| is_learning && *distance <= parameters.longest_hold);
-        let interval = recent.max().unwrap_or(learned);
+        let interval = gaps_while_learning.max().unwrap_or(learned);
         // A value is held for 1.5 intervals.
         if age.times(2) <= interval.times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
@@ -92,7 +93,8 @@ impl IndicatorHistory {
     }
 
     /// Returns the measurement of a metric's export interval that a window with samples provides. Returns
-    /// `None` if there is no usable measurement, for example after an outage.
+    /// `None` if there is no usable measurement, for example after an outage. `is_staggered` is true if the
+    /// metric's senders export in different windows.
     fn measure_export_interval(
         &self,
         window: WindowIndex,
@@ -100,17 +102,18 @@ impl IndicatorHistory {
         parameters: &Parameters,
     ) -> Option<Millis> {
         let distances = self.recent_sample_intervals(Some(window), parameters);
-        let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
-        let newest = distances.clone().last()?;
-        if self.last_uncertain.is_some() || !is_cadence(&newest) {
+        let is_usual = |distance: &Millis| *distance <= parameters.longest_hold;
+        let last_distance = distances.clone().last()?;
+        // FOLD-R3, FOLD-R4: the distance may hide a sample that was missed, or be an outage.
+        if self.last_uncertain.is_some() || !is_usual(&last_distance) {
             return None;
         }
         if !is_staggered {
-            return Some(newest);
+            return Some(last_distance);
         }
         // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
         // round, although half of the distances are 10 s.
-        distances.max().filter(|longest| self.values.len() == MAX_RECENT_VALUES && is_cadence(longest))
+        distances.max().filter(|longest| self.values.len() == MAX_RECENT_VALUES && is_usual(longest))
     }
 
     /// Returns the time between each two successive windows in which a value was stored. If `next` is given,

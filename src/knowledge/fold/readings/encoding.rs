@@ -19,6 +19,7 @@ impl BorshSerialize for IndicatorHistory {
 impl BorshDeserialize for IndicatorHistory {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (values, distances, tag): (_, _, u8) = BorshDeserialize::deserialize_reader(reader)?;
+        // The tag's lowest bit is set if `last_uncertain` follows. The other bits hold the origin.
         let origins = [ValueOrigin::Events, ValueOrigin::BusyHistogram, ValueOrigin::Level];
         let origin = origins.into_iter().find(|origin| *origin as u8 == tag >> 1);
         let origin = origin

@@ -21,18 +21,20 @@ pub(in crate::fold) fn align(
     histories: &[IndicatorHistory],
     readings: &mut [IndicatorReading],
 ) {
-    let mut end = genesis.policies.len();
+    // The readings hold each policy's main indicator first, and then the additional ones of all policies.
+    let mut next_additional = genesis.policies.len();
     for (index, policy) in genesis.policies.iter().enumerate() {
-        let further = end..end + policy.condition.additional_indicators().len();
-        end = further.end;
+        let additional = next_additional..next_additional + policy.condition.additional_indicators().len();
+        next_additional = additional.end;
         let Condition::Expression { expression, others, .. } = &policy.condition else { continue };
-        let inputs = std::iter::once((index, &policy.indicator)).chain(further.zip(others));
+        let inputs = std::iter::once((index, &policy.indicator)).chain(additional.zip(others));
         let counters = Vec::from_iter(inputs.enumerate().filter_map(|(input, (index, indicator))| {
             if indicator.statistic != Statistic::Increase {
                 return None;
             }
             let interval = histories[index].learned_interval();
             let period = interval.max(genesis.parameters.window);
+            // An interval of zero is not known yet, so that counter is left out.
             (interval > Millis::ZERO).then_some(Counter { input, index, period })
         }));
         for counter in &counters {
@@ -45,6 +47,7 @@ pub(in crate::fold) fn align(
                     &mut readings[counter.index]
                 && !value.is_unbounded()
             {
+                // Only the upper end moves, so a wrong interval cannot make the expression true.
                 let scaled = value.high.times(i64::try_from(longest).unwrap_or(i64::MAX));
                 value.high = value.high.max(scaled.divided_by(counter.period.as_millis()).unwrap_or(scaled));
             }

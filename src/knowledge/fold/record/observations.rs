@@ -64,8 +64,10 @@ pub(in crate::fold) struct ManualChange {
 }
 
 impl TargetRecord {
+    /// Returns the cluster's current view of the target.
     pub(in crate::fold) fn belief(&self) -> TargetView {
         let TargetTrackingState { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
+        // A withdrawal is confirmed once an agent has seen that the plan was applied after all.
         let is_withdrawn = withdrawal.is_some_and(|withdrawal| !withdrawal.is_confirmed);
         TargetView {
             state: is_observed.then_some(self.state.state),
@@ -83,6 +85,7 @@ impl TargetRecord {
         let mut restraints = self.tracking.restraints;
         let paused = DesiredState::Paused {};
         let is_paused = self.state.state == paused;
+        // Rules 4 record who paused the target. Earlier rules infer it from the newest plan.
         if let Some(provenance) = &self.provenance {
             restraints.is_paused_by_hand = is_paused && provenance.is_pause_by_person(); // FOLD-U5
         } else {
@@ -121,7 +124,8 @@ impl TargetRecord {
     }
 
     /// Updates the record from an agent's observation of the target. The observation must contain new
-    /// information (FOLD-S2, FOLD-S8).
+    /// information (FOLD-S2, FOLD-S8). Returns the update to report, and the policy whose plan was undone, if
+    /// that counts towards halting its template.
     pub(in crate::fold) fn track_observation(
         &mut self,
         observation: &TargetObservation,
@@ -135,32 +139,38 @@ impl TargetRecord {
         }
         self.tracking.unreadable_since = None;
         let state = if let TargetReadResult::State(state) = observation.found { Some(state) } else { None };
-        // FOLD-S8: an observation that names the newest plan shows whether that plan was applied.
-        let is_proof =
+
+        // FOLD-S8: an observation that names the newest plan shows whether that plan was applied. It must
+        // include a state, unless the target has none, such as a notice.
+        let shows_plan_outcome =
             observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_persistent();
-        let manual = state.and_then(|state| self.record_observed_state(state, when, genesis));
-        let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
+        let manual_change = state.and_then(|state| self.record_observed_state(state, when, genesis));
+        let is_applied =
+            shows_plan_outcome && self.newest.as_ref().map(|plan| plan.document().desired) == state;
         if is_applied && let Some(withdrawal) = &mut self.tracking.withdrawal {
+            // An agent has applied the withdrawn plan after all.
             withdrawal.is_confirmed = true;
             self.update_late_plan_time(when, genesis);
             if let Some(plan) = self.state.recent_plans.last_mut() {
                 plan.applied = true;
             }
-        } else if is_proof && let Some(withdrawal) = self.tracking.withdrawal.take() {
+        } else if shows_plan_outcome && let Some(withdrawal) = self.tracking.withdrawal.take() {
             // The withdrawn plan was not applied, so it counts towards no limit.
             self.state.recent_plans.pop_if(|plan| !plan.applied);
             if !withdrawal.was_unreadable {
+                // The agent was merely silent, so the target itself is not failing.
                 self.tracking.clear_backoff();
             }
         }
-        match manual {
+        match manual_change {
             Some(ManualChange { fact, setback_for }) => (fact, setback_for),
             None => (state.map_or(TargetUpdate::Readable, TargetUpdate::Observed), None),
         }
     }
 
     /// Updates the target's observed state, backoff and plan times from its newest receipt. Call it before
-    /// the rest of the record is updated (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11).
+    /// the rest of the record is updated (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11). Returns the manual change
+    /// that the receipt reveals, if any.
     pub(in crate::fold) fn track_receipt(
         &mut self,
         receipt: &Receipt,
@@ -170,7 +180,7 @@ impl TargetRecord {
         let is_in_force = matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
         // FOLD-S2: if the agent changed nothing, the receipt's state counts as an observation.
         let is_observation = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
-        let manual =
+        let manual_change =
             if is_observation { self.record_observed_state(receipt.after, when, genesis) } else { None };
         self.set_state(receipt.after, when);
         if let Some(provenance) = &mut self.provenance {
@@ -178,8 +188,10 @@ impl TargetRecord {
         }
         self.tracking.as_of = self.tracking.as_of.max(when.stated);
         self.tracking.unreadable_since = None;
+
+        // The rest concerns only the newest plan.
         if receipt.plan != self.state.newest_plan {
-            return manual;
+            return manual_change;
         }
         if receipt.outcome == (ReceiptOutcome::Applied {}) {
             self.update_late_plan_time(when, genesis);
@@ -189,7 +201,7 @@ impl TargetRecord {
         tracking.withdrawal = None;
         if is_in_force {
             tracking.clear_backoff();
-            // FOLD-S6: the plan has answered the events that its policy has counted so far.
+            // FOLD-S6: the events that the policy has counted so far must not trigger another plan.
             if let Some(plan) = self.state.recent_plans.last()
                 && receipt.after.is_persistent()
                 && genesis.policy_index(&plan.policy).is_some()
@@ -199,7 +211,7 @@ impl TargetRecord {
         } else if receipt.outcome == (ReceiptOutcome::Refused { why: Refusal::TargetFailed }) {
             tracking.back_off(when.agreed, genesis);
         }
-        manual
+        manual_change
     }
 
     /// Changes the recorded time of the newest plan to the time at which it was applied, if it was applied
@@ -215,9 +227,12 @@ impl TargetRecord {
         }
     }
 
+    /// Stores the state that an agent reported. If it differs, clears what was recorded about the previous
+    /// state.
     fn set_state(&mut self, state: DesiredState, when: ObservationTime) {
         self.tracking.is_observed = true;
         if let Some(provenance) = &mut self.provenance {
+            // Any other state shows that no unreported pause is in force.
             provenance.may_have_unreported_pause &= state == DesiredState::Paused {};
         }
         if self.state.state == state {
@@ -232,7 +247,7 @@ impl TargetRecord {
             provenance.paused_by = None;
         }
         if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
-            // FOLD-S6: a change of the switch answers the events so far.
+            // FOLD-S6: events from before a pause or resume must not trigger another plan.
             for until in self.tracking.answered.values_mut() {
                 *until = when.later_of_agreed_and_agent_time();
             }
@@ -248,22 +263,26 @@ impl TargetRecord {
         genesis: &Genesis,
     ) -> Option<ManualChange> {
         let from = self.state.state;
-        let is_first = !self.tracking.is_observed;
+        let is_first_observation = !self.tracking.is_observed;
         let has_unanswered_plan = self.newest_plan_lacks_receipt()
             && (self.pending.is_some() || self.tracking.withdrawal.is_some());
         let is_plan_result = has_unanswered_plan && self.newest_plan_requests(to);
         self.set_state(to, when);
         // FOLD-S4: a first observation can show a manual pause, even if it equals the declared state.
-        let is_first_unplanned = is_first && !self.newest_plan_requests(to);
+        let is_first_unplanned = is_first_observation && !self.newest_plan_requests(to);
         let is_unchanged = from == to && !is_first_unplanned;
         if is_unchanged || is_plan_result {
             return None;
         }
         self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};
-        if is_first {
+
+        // The previous state was only declared, so a difference does not show that anyone changed it.
+        if is_first_observation {
             return None;
         }
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
+
+        // A rollback would overwrite the manual change.
         self.state.failed = None;
         self.record_manual_provenance(to, when);
         let setback_for = self.count_undone_plan(from, to, when, genesis);
@@ -275,27 +294,30 @@ impl TargetRecord {
 
     /// Records the origin of the state `to` after a manual change, under rules 4 (FOLD-U1, FOLD-U5).
     fn record_manual_provenance(&mut self, to: DesiredState, when: ObservationTime) {
-        // An engine may commit a write after its request has timed out.
+        // An engine may commit a write after its request has timed out, so the change may be the failed
+        // plan's.
         let follows_failed_plan = self.newest_plan_requests(to)
             && self.tracking.restraints.unapplied > 0
             && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
-        let is_answered = !self.newest_plan_lacks_receipt();
+        let has_receipt = !self.newest_plan_lacks_receipt();
         if let Some(provenance) = &mut self.provenance {
             let may_be_late_write =
                 follows_failed_plan && matches!(provenance.obsolete, None | Some(Withdrawal::Recovered));
             provenance.may_have_unreported_pause = may_be_late_write && to == DesiredState::Paused {}; // FOLD-U5
-            if is_answered {
-                // Only one agent's state shows that the plan is done, so another would apply it again (FOLD-U1).
+            if has_receipt {
+                // FOLD-U1: withdraw the plan, or a second agent that has no record of it would apply it
+                // again.
                 provenance.obsolete = Some(Withdrawal::Overruled);
             }
             if !may_be_late_write {
-                provenance.manual_amount = to.numeric_value(); // PLAN-47
+                // PLAN-47: policies must respect the size that a person chose.
+                provenance.manual_amount = to.numeric_value();
             }
         }
     }
 
     /// Counts the last applied plan as undone if a manual change has moved the target back (FOLD-S5). Returns
-    /// that plan's policy if this is also a setback (FOLD-S9).
+    /// that plan's policy if this also counts towards halting its template (a setback, FOLD-S9).
     fn count_undone_plan(
         &mut self,
         from: DesiredState,
@@ -308,9 +330,11 @@ impl TargetRecord {
         let age = when.agreed.since(plan.at);
         let moves_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
             (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
+            // A state without a number has no direction, so any change counts.
             (_, _, _) => true,
         };
-        // FOLD-E14: a resume does not undo a policy's pause.
+
+        // FOLD-E14: people are expected to resume a target that a policy has paused.
         let is_pause = policy.is_some_and(|policy| policy.pauses_until_resumed(genesis.rules));
         let is_undone = plan.to == from && moves_back && !is_pause && age < PLAN_HISTORY_RETENTION;
         if !is_undone {
@@ -324,6 +348,8 @@ impl TargetRecord {
         let awaits_evaluation = self.pending.as_ref().is_some_and(|pending| pending.applied);
         let action = policy.and_then(|policy| policy.action.as_ref());
         let is_within_cooldown = action.is_some_and(|action| age < action.cooldown);
+
+        // Only a prompt reversal of the policy's own choice shows that the plan was unwanted.
         let is_setback = plan.reason != PlanReason::Rollback && (awaits_evaluation || is_within_cooldown);
         is_setback.then(|| plan.policy.clone())
     }
@@ -338,24 +364,28 @@ impl TargetRecord {
         now: UnixMillis,
         genesis: &Genesis,
     ) -> bool {
-        let is_valid =
+        let awaits_receipt =
             self.newest_plan_lacks_receipt() && controls.is_some_and(TargetControls::is_plan_released);
         let plan = self.newest.as_ref().map(|newest| newest.document());
+
+        // Rollbacks and notifications are exempt from the limit on changing targets, so they never need to be
+        // withdrawn.
         let is_exempt = |plan: &&Plan| {
             plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. })
         };
-        let Some(plan) = plan.filter(|plan| is_valid && !is_exempt(plan)) else {
+        let Some(plan) = plan.filter(|plan| awaits_receipt && !is_exempt(plan)) else {
             self.tracking.withdraw_at = None;
             return false;
         };
         let parameters = &genesis.parameters;
         let was_unreadable = self.tracking.unreadable_since.is_some();
-        if let Some((verify_within, share)) = self.newest_plan_limits(genesis) {
+        if let Some((verify_within, changing_permille)) = self.newest_plan_limits(genesis) {
             // The share of targets that may change at once is in thousandths, so 1,000 is no limit.
-            let share = share.unwrap_or(1_000).min(parameters.changing_milli);
-            if share < 1_000 || is_limited || was_unreadable {
-                let patience = verify_within.min(parameters.stale_after.times(4));
-                self.tracking.withdraw_at.get_or_insert(now.plus(patience));
+            let changing_permille = changing_permille.unwrap_or(1_000).min(parameters.changing_milli);
+            // Set a deadline only if the plan holds up other targets, or if the agent cannot read this one.
+            if changing_permille < 1_000 || is_limited || was_unreadable {
+                let timeout = verify_within.min(parameters.stale_after.times(4));
+                self.tracking.withdraw_at.get_or_insert(now.plus(timeout));
             }
         }
         let is_due = self.tracking.withdraw_at.take_if(|at| now >= *at).is_some();

@@ -49,6 +49,7 @@ impl RecentHistory {
 }
 
 impl TargetRecord {
+    /// Returns the part of this record that is kept while the target is removed.
     pub(in crate::fold) fn recent_history(&self) -> RecentHistory {
         RecentHistory {
             plans: self.state.recent_plans.clone(),
@@ -64,7 +65,8 @@ impl TargetRecord {
         }
     }
 
-    /// Gives a returning member its history. `is_policy` tells which policies still exist.
+    /// Gives a returning target the history that was kept for it. `is_policy` returns whether a policy still
+    /// acts on the target.
     pub(in crate::fold) fn restore_history(
         &mut self,
         history: RecentHistory,
@@ -84,7 +86,8 @@ impl TargetRecord {
             provenance.manual_amount = history.manual_amount;
             let returns_paused = member.kind.initial_state() == DesiredState::Paused {};
             provenance.paused_by = if returns_paused { history.paused_by } else { None };
-            // A member's first state is from its agent's list, but a row's is only assumed.
+            // A member's first state comes from its agent's list. That of a declared target is only assumed,
+            // so it may be paused.
             let may_be_paused = member.pattern().is_none() || self.state.state == DesiredState::Paused {};
             provenance.may_have_unreported_pause =
                 history.may_have_planned_pause && may_be_paused && provenance.paused_by.is_none();

@@ -34,34 +34,41 @@ impl SlidingCounts {
         };
         let length = genesis.parameters.window;
         let start = window.start(length);
-        let close = window.end_time(length);
-        let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
+        let end = window.end_time(length);
+
+        // Since rules 3, a sum with a gap still shows that there were at least this many events.
+        let gives_lower_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
         // A series had no events before its first sample, so the earlier windows do not count as a gap.
-        let first = SlidingCount {
-            covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
+        let new_count = SlidingCount {
+            covered: (UnixMillis::ZERO, if gives_lower_bound { start } else { UnixMillis::ZERO }),
             ..SlidingCount::default()
         };
-        let count = self.0.entry(index).or_insert(first);
-        let covered_since = count.cover(start, close);
+        let count = self.0.entry(index).or_insert(new_count);
+        let covered_since = count.cover(start, end);
         let buckets = &mut count.buckets;
+
+        // Extend the newest bucket until it covers a thirtieth of the period.
         match buckets.back_mut() {
             _ if events == NO_EVENTS => {}
-            Some(bucket) if close.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
-                bucket.last = close;
+            Some(bucket) if end.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
+                bucket.last = end;
                 bucket.events = bucket.events.plus(events);
             }
-            Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
+            Some(_) | None => buckets.push_back(EventBucket { first: end, last: end, events }),
         }
+
+        // A bucket that straddles the period's start is dropped or kept, whichever makes the symptom less
+        // likely.
         buckets.retain(|bucket| match side {
-            ThresholdSide::Above => close.since(bucket.first) < over,
-            ThresholdSide::Below => close.since(bucket.last) < over,
+            ThresholdSide::Above => end.since(bucket.first) < over,
+            ThresholdSide::Below => end.since(bucket.last) < over,
         });
         let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
         // FOLD-R7: a missed window in the period may have had more events.
-        let has_gap = close.since(covered_since) < over;
+        let has_gap = end.since(covered_since) < over;
         match side {
             ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-            ThresholdSide::Above if has_gap && is_bound && covered_since > UnixMillis::ZERO => {
+            ThresholdSide::Above if has_gap && gives_lower_bound && covered_since > UnixMillis::ZERO => {
                 MergeOutcome::Value(sum.without_upper_bound())
             }
             ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),

@@ -62,6 +62,7 @@ impl ReplicatedState {
         let controls = self.operations.target(index)?;
         let plan = self.targets.newest_plan(index)?.document();
         let now = self.now()?;
+        // A withdrawal is permanent, so a recorded one takes precedence over the current state.
         if let Some(withdrawal) = controls.withdrawal() {
             Some(ApplyObstacle::Withdrawn(withdrawal.clone()))
         } else if controls.is_stopped() {
@@ -84,13 +85,15 @@ impl ReplicatedState {
         now: UnixMillis,
     ) -> Option<Withdrawal> {
         let target = self.genesis.targets.get(index)?;
+
+        // For a plan from a proposal, `plan.policy` holds the proposal's digest.
         let proposal = self.proposals.find(&target.id, plan.policy);
         let is_from_policy = proposal.is_none();
         // A proposal's rollback depends neither on its author nor on its approvers.
         let proposed = if plan.reason == PlanReason::Proposal { proposal } else { None };
-        let of_plan = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
-        let of_proposal = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
-        let mut approvers = of_plan.chain(of_proposal.map(|party| party.keyid));
+        let plan_approvers = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
+        let proposal_approvers = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
+        let mut approvers = plan_approvers.chain(proposal_approvers.map(|party| party.keyid));
         if target.mode == PolicyMode::Shadow {
             Some(Withdrawal::Shadow)
         } else if !is_within_limits(plan, &target.kind)
@@ -104,7 +107,9 @@ impl ReplicatedState {
             && self.inventory.is_leaving(target, now)
         {
             Some(Withdrawal::Leaving)
-        } else if let Some(event) = self.targets.provenance(index).and_then(|known| known.obsolete.clone()) {
+        } else if let Some(event) =
+            self.targets.provenance(index).and_then(|provenance| provenance.obsolete.clone())
+        {
             Some(event)
         } else if controls.is_approval_denied() {
             Some(Withdrawal::Rejected)
@@ -154,15 +159,17 @@ impl ReplicatedState {
             }
         }
         let policy = self.policy_of_plan(plan)?;
+        // Under rules 4, a calendar that is the policy's condition restricts its plans like a schedule.
         let condition = if self.genesis.rules.derives_modes() { policy.calendar_condition() } else { None };
         condition.iter().chain(governance.schedule_for(&policy.name)).find_map(|schedule| {
-            let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
-            (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
+            let is_in_calendar = governance.calendars.get(&schedule.calendar)?.contains(now);
+            (is_in_calendar != Some(schedule.is_during)).then(|| schedule.calendar.clone())
         })
     }
 
     /// Returns whether a policy's plan moves its target out of a calendar's bound, or further from it (PLAN-46).
     fn leaves_calendar_bounds(&self, plan: &Plan, now: UnixMillis) -> bool {
+        // No calendar forbids a rollback.
         if plan.reason == PlanReason::Rollback {
             return false;
         }
@@ -170,15 +177,18 @@ impl ReplicatedState {
         else {
             return false;
         };
-        let bounds = self.genesis.size_bounds(&plan.target, now, None);
+        let manual_minimum = None;
+        let bounds = self.genesis.size_bounds(&plan.target, now, manual_minimum);
         to > from.max(bounds.max) || to < from.min(bounds.min)
     }
 
-    /// Returns the plan that is or may be in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
-    /// `None` if it may, if no plan is in force, or under rules 1 to 3. The number is zero if it is unknown.
+    /// Returns the sequence number of the plan that is or may be in force on the target at this index, and
+    /// why it may not be undone (FOLD-U2). The number is zero if it is unknown. Returns `None` if the plan
+    /// may be undone, if no plan is in force, or under rules 1 to 3.
     #[must_use]
     pub fn undo_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let state = self.targets.state(index)?.state;
+        // Retries and notifications leave no state to undo.
         if !state.is_persistent() {
             return None;
         }
@@ -187,6 +197,7 @@ impl ReplicatedState {
         if let Some(obstacle) = applied.and_then(|applied| self.obstacle_to_undoing(index, applied)) {
             return Some(obstacle);
         }
+        // If the newest plan may not be applied, an agent may still hold an earlier one and roll it back.
         if self.apply_obstacle(index).is_some() { self.stale_rollback_obstacle(index) } else { None }
     }
 
@@ -203,14 +214,15 @@ impl ReplicatedState {
     fn stale_rollback_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let provenance = self.targets.provenance(index)?;
         // An agent cannot have applied a plan that never had its approvals.
-        let newest = self.targets.newest_plan(index)?.document().seq;
-        let unapproved = self.operations.target(index)?.lacks_approvals().then_some(newest);
+        let newest_seq = self.targets.newest_plan(index)?.document().seq;
+        let unapproved_seq = self.operations.target(index)?.lacks_approvals().then_some(newest_seq);
         let changes = provenance.changes().iter();
-        let mut possible =
-            changes.filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved);
+        let mut may_be_rolled_back =
+            changes.filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved_seq);
+        // A plan from earlier rules may be in force, and too little is known to permit its rollback.
         let unknown =
             provenance.may_have_unknown_plan.then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules));
-        possible.find_map(|change| self.obstacle_to_undoing(index, change)).or(unknown)
+        may_be_rolled_back.find_map(|change| self.obstacle_to_undoing(index, change)).or(unknown)
     }
 
     /// Returns why the target may not go from the state `made` back to `back`. `policy` made the change.
@@ -223,6 +235,7 @@ impl ReplicatedState {
     ) -> Option<UndoObstacle> {
         let Target { kind, mode, .. } = self.genesis.targets.get(index)?;
         let action = policy.and_then(|name| self.genesis.policy(name)?.action.as_ref());
+        // A stop is checked last, because it only delays a rollback and the other obstacles cancel it.
         if *mode == PolicyMode::Shadow
             || action.is_some_and(|action| action.controls.mode == PolicyMode::Shadow)
         {
@@ -234,26 +247,29 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the mode that gives agents both answers (FOLD-U3).
+    /// Returns the mode that the target's head shows to agents (FOLD-U3). `obstacle` is the reason why the
+    /// newest plan may not be applied. `Waiting` blocks only that plan, and `Hold` also blocks an agent's own
+    /// rollback.
     fn derive_mode(&self, index: usize, controls: &TargetControls, obstacle: Option<&ApplyObstacle>) -> Mode {
+        // The strongest stop decides.
         if let Some(mode) = controls.stops().map(|(_, stop)| stop.mode).max() {
             return mode;
         }
         let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
-        // Agents check the expiry themselves, so nothing is left to withhold.
-        let is_over = self.targets.plan_without_receipt(index).is_none()
+        // An expired plan with a receipt need not be blocked, because agents check the expiry themselves.
+        let is_finished = self.targets.plan_without_receipt(index).is_none()
             && self.now() > Some(plan.document().expires_at);
         if self.stale_rollback_obstacle(index).is_some() {
             Mode::Hold
-        } else if is_over {
+        } else if is_finished {
             Mode::Act
         } else {
             Mode::Waiting
         }
     }
 
-    /// Decides again for the targets that the changes of one command affect, and starts new heads (FOLD-U4).
-    /// `earlier` is the agreed time before the command.
+    /// Recomputes the modes and withdrawals of the targets that one command's changes affect, and starts new
+    /// heads (FOLD-U4). `earlier` is the agreed time before the command. Does nothing under rules 1 to 3.
     pub(super) fn update_authority(&mut self, earlier: Option<UnixMillis>, changes: &mut Vec<FoldChange>) {
         if self.genesis.rules.derives_modes() {
             let mut affected = self.affected_targets(earlier, changes);
@@ -279,33 +295,41 @@ impl ReplicatedState {
         recovered
     }
 
-    /// Returns whether the count of failures behind a plan without a receipt, or the gauge behind one that is unapproved or
-    /// overdue, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
-    /// An overdue proposal needs its finding, of whatever kind.
+    /// Returns `Some(true)` if the target's newest plan has no receipt and its symptom has certainly cleared,
+    /// so that the plan is no longer needed. `None` means that the question does not apply or cannot be
+    /// answered. Only a count of failures, a gauge or a proposal's finding can show this: other conditions
+    /// also end when events are merely rare.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
+        // A rollback does not respond to a symptom.
         if plan.reason == PlanReason::Rollback {
             return None;
         }
-        let position = match self.policies.get(&plan.policy) {
-            Some(position) => *position,
+
+        // For a proposal's plan, use the policy whose finding the proposal names.
+        let policy_index = match self.policies.get(&plan.policy) {
+            Some(policy_index) => *policy_index,
             None => {
                 let proposal = self.proposals.find(&plan.target, plan.policy)?;
                 self.genesis.policy_index(proposal.change.finding.as_ref()?)?
             }
         };
-        let policy = &self.genesis.policies[position];
+        let policy = &self.genesis.policies[policy_index];
         // A plan with its approvals may itself have cleared the symptom, before its receipt arrives.
-        let waits = self.operations.target(index)?.lacks_approvals()
+        let is_unapproved_or_overdue = self.operations.target(index)?.lacks_approvals()
             || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
-        if plan.reason == PlanReason::Proposal && waits && !self.proposals.findings.contains(&policy.name) {
+        if plan.reason == PlanReason::Proposal
+            && is_unapproved_or_overdue
+            && !self.proposals.findings.contains(&policy.name)
+        {
             return Some(true);
         }
         if closed.finality != Finality::Confirmed {
             return None;
         }
-        let value = closed.readings.get(position)?.value()?;
+        let value = closed.readings.get(policy_index)?.value()?;
         if let Condition::Failing(failing) = &policy.condition {
+            // The failures have happened, so people are still notified of them.
             let is_notification = matches!(plan.desired, DesiredState::Told { .. });
             return Some(!is_notification && value.high < Quantity::from_u64(failing.times.into()));
         }
@@ -321,26 +345,29 @@ impl ReplicatedState {
         Some(
             is_gauge
                 && has_cleared
-                && waits
+                && is_unapproved_or_overdue
                 && plan.desired.is_persistent()
                 && plan.reason == PlanReason::Threshold,
         )
     }
 
-    /// Decides again for the targets at these indexes, and starts new heads.
+    /// Recomputes the mode and any withdrawal for the targets at these indexes, and starts a new head where
+    /// the mode changed.
     pub(super) fn decide_again(&mut self, indexes: BTreeSet<usize>, changes: &mut Vec<FoldChange>) {
         for index in indexes {
-            let before = self.operations.target(index).map(TargetControls::mode);
+            let mode_before = self.operations.target(index).map(TargetControls::mode);
             let was_unapproved = self.operations.target(index).is_some_and(TargetControls::lacks_approvals);
             if let Some(withdrawal) = self.store_authority(index) {
                 changes.extend(self.report_withdrawal(index, withdrawal));
+                // FOLD-G4: no agent can have applied the plan, so its effect is settled now.
                 if was_unapproved {
                     changes.extend(self.targets.abandon_plan(index, self.agreed.now(), &self.genesis));
                 }
                 self.targets.invalidate_changing_targets();
             }
+            // A head that is already pending is built at the end of the block, and will show the new mode.
             let shard = index / SHARD_TARGETS;
-            if self.operations.target(index).map(TargetControls::mode) != before
+            if self.operations.target(index).map(TargetControls::mode) != mode_before
                 && !self.pending_heads.contains(&shard)
             {
                 self.renew_head(shard, changes);
@@ -357,7 +384,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the indexes of the targets whose answers may depend on these changes.
+    /// Returns the indexes of the targets whose mode or withdrawal may depend on these changes. `earlier` is
+    /// the agreed time before the command.
     fn affected_targets(&self, earlier: Option<UnixMillis>, changes: &[FoldChange]) -> BTreeSet<usize> {
         let present = || self.genesis.present_targets().map(|(index, _)| index);
         let mut affected = BTreeSet::new();
@@ -365,6 +393,7 @@ impl ReplicatedState {
             if let FoldChange::OperatorRequestLogged { request, .. } = change
                 && !request.is_from_proposer()
             {
+                // An operator's request, such as a suspension, can affect the plans of any target.
                 return present().collect();
             } else if let FoldChange::PoliciesChanged(change) = change {
                 affected.extend(change.targets.iter().filter_map(|target| self.genesis.target_index(target)));
@@ -385,29 +414,31 @@ impl ReplicatedState {
         affected
     }
 
-    /// Stores the target's mode, and keeps a policy's rollback due only while it is allowed. Returns a new withdrawal.
+    /// Recomputes and stores the target's mode and withdrawal, and keeps a policy's rollback due only while
+    /// it is allowed. Returns the reason if the newest plan has just been withdrawn.
     fn store_authority(&mut self, index: usize) -> Option<Withdrawal> {
         let controls = self.operations.target(index)?;
         let obstacle = self.apply_obstacle(index);
         let mode = self.derive_mode(index, controls, obstacle.as_ref());
-        let withdrawal = match obstacle {
+        let new_withdrawal = match obstacle {
             Some(ApplyObstacle::Withdrawn(withdrawal)) if controls.withdrawal().is_none() => Some(withdrawal),
             Some(_) | None => None,
         };
         // The controls are shared with the API, so writing to them copies them.
-        if mode != controls.mode() || withdrawal.is_some() {
-            self.operations.target_mut(index)?.record_authority(mode, withdrawal.clone());
+        if mode != controls.mode() || new_withdrawal.is_some() {
+            self.operations.target_mut(index)?.record_authority(mode, new_withdrawal.clone());
         }
-        if withdrawal.is_some() {
+        if new_withdrawal.is_some() {
             self.targets.retry_withdrawn_rollback(index, &self.genesis);
         }
         let failed = self.targets.state(index)?.failed.as_ref();
-        let forbidden =
+        let rollback_obstacle =
             failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
-        if forbidden.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
+        // FOLD-U2: a stop only delays a rollback. Any other obstacle cancels it.
+        if rollback_obstacle.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
             self.targets.cancel_rollback(index);
         }
-        withdrawal
+        new_withdrawal
     }
 
     /// Returns the update about a withdrawal, unless the plan has a receipt or another change reports the cause.
@@ -462,6 +493,8 @@ impl ReplicatedState {
     }
 }
 
+/// Returns whether the target's current limits allow the plan's change, and also its rollback unless the plan
+/// is one.
 fn is_within_limits(plan: &Plan, kind: &TargetKind) -> bool {
     if let (Limits::Tasks { most, within }, TargetKind::Tasks { most: allowed, within: horizon }) =
         (&plan.limits, kind)

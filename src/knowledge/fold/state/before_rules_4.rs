@@ -34,8 +34,9 @@ impl ReplicatedState {
     /// Puts the target's newest plan on hold if a calendar forbids it, and returns the update about that (FOLD-K2).
     pub(super) fn hold_frozen_plan(&mut self, index: usize, now: UnixMillis) -> Option<TargetUpdate> {
         let plan = self.targets.plan_without_receipt(index)?.document();
-        let is_valid = self.operations.target(index)?.mode() < Mode::Hold && now < plan.expires_at;
-        if !is_valid || self.genesis.rules.derives_modes() {
+        let may_be_applied = self.operations.target(index)?.mode() < Mode::Hold && now < plan.expires_at;
+        // Under rules 4, `update_authority` withdraws such a plan instead.
+        if !may_be_applied || self.genesis.rules.derives_modes() {
             return None;
         }
         let update = TargetUpdate::PlanFrozen(plan.seq, self.forbidding_calendar(plan, now)?);
@@ -53,6 +54,7 @@ impl ReplicatedState {
         receipt: &Receipt,
         changes: &mut Vec<FoldChange>,
     ) {
+        // The withdrawal is already cleared if the receipt was for the withdrawn plan.
         let is_applied = !self.targets.is_withdrawn(index) && receipt.outcome == (ReceiptOutcome::Applied {});
         if is_applied
             && self
@@ -75,7 +77,9 @@ impl ReplicatedState {
         }
     }
 
-    /// Ends the wait for approvals and drops a due rollback, after the target's limits or mode have changed (FOLD-F6).
+    /// Ends the wait for approvals and drops a due rollback, after the target's limits or mode have changed
+    /// (FOLD-F6). Returns the inconclusive effect of a plan that can now never be approved. Does nothing
+    /// under rules 4.
     pub(super) fn outdate_plan_of_changed_target(&mut self, index: usize) -> Option<FoldChange> {
         let controls = self.controls_with_stored_mode(index)?;
         controls.mark_plan_outdated();
@@ -91,48 +95,58 @@ impl ReplicatedState {
     pub(super) fn start_deriving_modes(&mut self) {
         for index in 0..self.genesis.targets.len() {
             self.targets.set_provenance(index, self.infer_provenance(index).unwrap_or_default());
-            let newest = self.targets.newest_plan(index).map(|plan| plan.document().seq);
+            let newest_seq = self.targets.newest_plan(index).map(|plan| plan.document().seq);
             if let Some(controls) = self.operations.target_mut(index) {
-                controls.start_deriving_mode(newest.is_some());
-                if newest.is_some_and(|seq| seq <= controls.resumed_in_cycle()) {
+                controls.start_deriving_mode(newest_seq.is_some());
+                if newest_seq.is_some_and(|seq| seq <= controls.resumed_in_cycle()) {
+                    // The target was resumed after its newest plan, which ends the retries of a rollback.
                     self.targets.give_up_rollback(index);
                 }
             }
         }
     }
 
+    /// Reconstructs who paused the target and which plans may be in force, from what rules 1 to 3 stored
+    /// (FOLD-N11). Returns `None` if the target has no plan.
     fn infer_provenance(&self, index: usize) -> Option<Provenance> {
         let plan = self.targets.newest_plan(index)?.document();
         let state = self.targets.state(index)?;
         // A plan that is known not to have been applied is no longer among the recent ones.
-        let newest = state.recent_plans.last().filter(|logged| {
+        let newest_entry = state.recent_plans.last().filter(|logged| {
             logged.from == plan.preconditions.state
                 && logged.to == plan.desired
                 && logged.reason == plan.reason
         });
-        let is_applied = newest.is_some_and(|logged| logged.applied);
+        let is_applied = newest_entry.is_some_and(|logged| logged.applied);
         // A policy that was edited since has another digest, so only its name identifies it.
-        let author = newest
+        let author = newest_entry
             .map(|logged| self.author_by_name(logged))
             .filter(|author| !author.is_operator)
             .unwrap_or_else(|| self.author_of(plan));
-        let earlier = state.recent_plans.iter().rfind(|logged| logged.applied);
+        let last_applied = state.recent_plans.iter().rfind(|logged| logged.applied);
 
         let mut provenance = Provenance::default();
+
+        // A pause that is not manual belongs to the newest plan if that is a pause, and else to the last
+        // applied one.
         if state.state == (DesiredState::Paused {})
             && !self.targets.belief(index)?.restraints.is_paused_by_hand
         {
             provenance.paused_by = if plan.desired == state.state {
                 Some(author.clone())
             } else {
-                earlier.map(|logged| self.author_by_name(logged))
+                last_applied.map(|logged| self.author_by_name(logged))
             };
         }
+
+        // A `prev` of zero means that there was no earlier plan.
         if !is_applied && plan.prev != Digest::ZERO {
             // An agent may have applied the last plan that is known as applied, or any after it.
-            let before = &state.recent_plans[..state.recent_plans.len() - usize::from(newest.is_some())];
-            let known = before.iter().rposition(|logged| logged.applied).map(|first| &before[first..]);
-            match known.filter(|plans| plans.len() < MAX_PLANS_ACCEPTING_RECEIPTS) {
+            let older_plans =
+                &state.recent_plans[..state.recent_plans.len() - usize::from(newest_entry.is_some())];
+            let since_last_applied =
+                older_plans.iter().rposition(|logged| logged.applied).map(|first| &older_plans[first..]);
+            match since_last_applied.filter(|plans| plans.len() < MAX_PLANS_ACCEPTING_RECEIPTS) {
                 Some(plans) => {
                     for logged in plans {
                         provenance.record_earlier_plan(logged, self.author_by_name(logged));
@@ -143,6 +157,8 @@ impl ReplicatedState {
         }
         provenance.record_plan(plan, author, is_applied);
         let view = self.targets.belief(index)?;
+
+        // A manual change after the plan's receipt overrules the plan.
         if view.reported >= plan.seq && view.restraints.changed_by_hand > Some(plan.issued_at) {
             provenance.obsolete = Some(Withdrawal::Overruled);
         }

@@ -57,33 +57,38 @@ impl ReplicatedState {
     fn change_targets(&mut self, before: &[Target]) -> (Vec<TargetId>, Vec<usize>) {
         self.operations.add_targets(&self.genesis); // FOLD-F5
         self.targets.add_targets(&self.genesis); // FOLD-F5
-        let now = self.genesis.targets.iter().enumerate();
-        let differing: Vec<_> = now.filter(|(index, target)| before.get(*index) != Some(target)).collect();
-        let is_limited = |(index, target): &&(usize, &Target)| {
+        let current = self.genesis.targets.iter().enumerate();
+        let differing: Vec<_> =
+            current.filter(|(index, target)| before.get(*index) != Some(target)).collect();
+        let has_new_limits = |(index, target): &&(usize, &Target)| {
             before.get(*index).is_some_and(|before| {
                 before.kind.limits() != target.kind.limits() || before.mode != target.mode
             })
         };
-        let limited: Vec<usize> = differing.iter().filter(is_limited).map(|(index, _)| *index).collect();
+        let with_new_limits: Vec<usize> =
+            differing.iter().filter(has_new_limits).map(|(index, _)| *index).collect();
         let names = differing.into_iter().map(|(_, target)| target.id.clone()).collect();
         for (index, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
-            let is_gone = target.kind == TargetKind::Removed;
-            if is_gone && before.kind != TargetKind::Removed {
+            let is_removed = target.kind == TargetKind::Removed;
+            if is_removed && before.kind != TargetKind::Removed {
                 self.operations.remove_target(index, before, self.genesis.rules, self.cycle); // FOLD-F7
             } else if before.kind == TargetKind::Removed
-                && !is_gone
+                && !is_removed
                 && !self.genesis.rules.reuses_target_slots()
             {
+                // Under rules 2, a target that is added again returns to its slot and keeps its newest plan.
                 let has_plan = self.targets.reset_readded_target(index, target, self.genesis.rules);
                 if let Some(controls) = self.operations.target_mut(index) {
                     controls.reset_for_readded_target(target, self.genesis.rules, has_plan); // FOLD-F7
                 }
             }
         }
+
+        // Since rules 3, a new target may take any empty slot, so it starts with an empty record.
         if self.genesis.rules.reuses_target_slots() {
             self.init_added_targets(before);
         }
-        (names, limited)
+        (names, with_new_limits)
     }
 
     /// Resets the per-target state at the index of every target that was just added (FOLD-F9).
@@ -104,7 +109,9 @@ impl ReplicatedState {
         }
     }
 
-    /// Puts the requested policies and targets into effect (FOLD-F1 to FOLD-F6).
+    /// Puts a new genesis into effect, and carries over the state that still applies (FOLD-F1 to FOLD-F6).
+    /// `requests` holds the requests that signed the change, and is empty if only the members of patterns
+    /// change.
     pub(super) fn change_policies(
         &mut self,
         genesis: Genesis,
@@ -112,27 +119,29 @@ impl ReplicatedState {
         changes: &mut Vec<FoldChange>,
     ) {
         let old = std::mem::replace(&mut self.genesis, genesis);
-        let (targets, limited) = self.change_targets(&old.targets);
-        let returned = self.update_members(&old.targets);
-        let known: BTreeMap<_, IndicatorHistory> =
+        let (targets, with_new_limits) = self.change_targets(&old.targets);
+        let returning_members = self.update_members(&old.targets);
+        let old_histories: BTreeMap<_, IndicatorHistory> =
             history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
-        let history_for = |key| known.get(&key).cloned().unwrap_or_default();
+        let history_for = |key| old_histories.get(&key).cloned().unwrap_or_default();
         // FOLD-F1: an indicator keeps its history while any policy reads it.
         self.histories = history_keys(&self.genesis).map(history_for).collect();
         let digests = (old.policies_digest(), self.genesis.policies_digest());
         let before = old.declared_policies();
         let after = self.genesis.declared_policies();
+
+        // Unlike `before`, this has each template expanded into its instances.
         let ran = old.policies;
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
         self.streaks.change_policies(&ran, &self.genesis); // FOLD-R13
         self.policies = indexes_by_digest(&self.genesis.policies);
         self.selections.update(&self.genesis); // MERGE-12
-        let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
-        for (index, history) in returned {
+        let settled_effects = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
+        for (index, history) in returning_members {
             self.targets.restore_history(index, history, &self.genesis); // FOLD-M7
         }
-        self.outdate_plans_of_changed_policies(&settled);
+        self.outdate_plans_of_changed_policies(&settled_effects);
         let signer = |(key, request): (&KeyId, &Digest)| {
             Some((self.operators.find_by_key(*key)?.name.clone(), *request))
         };
@@ -145,8 +154,8 @@ impl ReplicatedState {
             targets,
             signed_by,
         })));
-        changes.extend(settled);
-        for index in limited {
+        changes.extend(settled_effects);
+        for index in with_new_limits {
             changes.extend(self.outdate_plan_of_changed_target(index));
         }
     }

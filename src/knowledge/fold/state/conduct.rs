@@ -27,6 +27,8 @@ impl ReplicatedState {
         self.genesis.rules.tracks_conduct()
     }
 
+    /// Records or refuses a replica's signed counters about its peers. A statement that contradicts an
+    /// earlier one is logged as evidence.
     pub(super) fn apply_conduct_statement(
         &mut self,
         statement: &ConductStatement,
@@ -39,6 +41,7 @@ impl ReplicatedState {
             Err(StatementRefusal::Refused(why)) => changes.push(FoldChange::ReportRefused { replica, why }),
             Err(StatementRefusal::Contradicts(evidence)) => {
                 changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::Duplicate });
+                // The signature index matters only for evidence about a certificate.
                 self.apply_evidence(*evidence, 0, changes);
             }
         }
@@ -103,16 +106,18 @@ impl ReplicatedState {
 
     /// Returns the replicas whose reports are outliers (COND-P4).
     fn outlier_replicas(&self, reports: &ReportsByReplica) -> BTreeSet<ReplicaIndex> {
-        let first = reports.values().next().map(|held| held.header.body);
-        if reports.values().all(|held| Some(held.header.body) == first) {
+        let first_body = reports.values().next().map(|report| report.header.body);
+        // Identical reports have no outliers, so the usual case needs no merge.
+        if reports.values().all(|report| Some(report.header.body) == first_body) {
             return BTreeSet::new();
         }
         let counted = self.counted_reports(reports);
         let outliers = counted.find_outliers(self.genesis.indicators());
-        let outlying = reports.iter().filter(|(_, held)| {
+        // Outliers are groups of identical reports, so find the replicas in each group.
+        let outlying = reports.iter().filter(|(_, report)| {
             outliers
                 .iter()
-                .any(|outlier| *outlier.missed == held.header.missed && *outlier.summary == *held.summary)
+                .any(|outlier| *outlier.missed == report.header.missed && *outlier.summary == *report.summary)
         });
         outlying.map(|(replica, _)| *replica).collect()
     }

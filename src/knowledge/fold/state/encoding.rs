@@ -51,6 +51,7 @@ impl BorshSerialize for ReplicatedState {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         EncodedStateHeader::new(self.initial_genesis_digest, self.genesis.rules, &self.committee)
             .serialize(writer)?;
+        // Each part is written only under the rules that have it, so that earlier rules keep their bytes.
         if self.genesis.rules.reconfigures_within_an_epoch() {
             let Genesis { parameters, targets, sources, .. } = &self.genesis;
             (parameters, targets, sources, &self.sliding_counts).serialize(writer)?;
@@ -102,11 +103,14 @@ impl ReplicatedState {
         verified: VerifiedPlans<'_>,
     ) -> Result<Self, RestoreError> {
         let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
-        let written = *bytes;
+        let all_bytes = *bytes;
         let header: EncodedStateHeader = decode_value(bytes)?;
         if header != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee) {
             return Err(RestoreError::Foreign);
         }
+
+        // Read the parts in the order in which they were written. Each exists only under the rules that have
+        // it.
         let (genesis, sliding_counts, suspended) = decode_configuration(genesis, bytes)?;
         let mut selections = SeriesSelectionHistory::new(&genesis);
         if genesis.rules.reports_carry_a_selection() {
@@ -131,6 +135,8 @@ impl ReplicatedState {
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
         let indicators = genesis.indicators().count();
+
+        // The bytes are untrusted, so check that the parts agree with each other.
         let checks = [
             (agreed.matches_committee_size(size), "its clock readings do not match the committee"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
@@ -169,7 +175,7 @@ impl ReplicatedState {
             pending_heads: BTreeSet::new(),
             is_for_decisions_only: self.is_for_decisions_only,
         };
-        check_canonical(&state, &written[..written.len() - bytes.len()])?;
+        check_canonical(&state, &all_bytes[..all_bytes.len() - bytes.len()])?;
         Ok(state)
     }
 }
@@ -181,10 +187,15 @@ fn decode_configuration(
     bytes: &mut &[u8],
 ) -> Result<(Genesis, SlidingCounts, BTreeSet<KeyId>), RestoreError> {
     let Genesis { parameters, targets, sources, .. } = genesis;
-    let created = || (*parameters, targets.clone(), sources.clone(), SlidingCounts::default());
-    let (parameters, targets, sources, sliding_counts) =
-        if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
+    // Under rules 1, these parts cannot change and are not encoded.
+    let from_initial_genesis = || (*parameters, targets.clone(), sources.clone(), SlidingCounts::default());
+    let (parameters, targets, sources, sliding_counts) = if genesis.rules.reconfigures_within_an_epoch() {
+        decode_value(bytes)?
+    } else {
+        from_initial_genesis()
+    };
     let policies: Vec<_> = decode_value(bytes)?;
+    // These parts exist since rules 3.
     let (relays, governance, suspended) =
         if genesis.rules.authenticates_by_key() { decode_value(bytes)? } else { Default::default() };
     let genesis = Genesis { relays, governance, ..Genesis::new(genesis.rules, parameters, targets, sources) }

@@ -31,9 +31,12 @@ use crate::{
 use quorate_types::Evidence;
 
 impl ReplicatedState {
+    /// Verifies and logs evidence, and applies its consequences for the offender. For evidence of an invalid
+    /// certificate, `index` is the position of the invalid signature.
     pub(super) fn apply_evidence(&mut self, evidence: Evidence, index: u16, changes: &mut Vec<FoldChange>) {
         let offender = evidence.offender();
-        let index = self.genesis.rules.evidence_names_the_false_signature().then_some(index); // FOLD-V5
+        // FOLD-V5: rules 1 ignore the index and verify every signature.
+        let index = self.genesis.rules.evidence_names_the_false_signature().then_some(index);
         match self.verify_evidence_with_signature_index(evidence, index) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
@@ -70,6 +73,8 @@ impl ReplicatedState {
         self.verify_evidence_with_signature_index(evidence, None)
     }
 
+    /// Verifies evidence like [`Self::verify_evidence`]. If `index` is given, it checks only that signature
+    /// of a proposal's certificates.
     fn verify_evidence_with_signature_index(
         &self,
         evidence: Evidence,
@@ -79,9 +84,11 @@ impl ReplicatedState {
         if !is_supported_by_rules(&evidence, self.genesis.rules) {
             return Err(not_verified(EvidenceError::NoStatement));
         }
+
+        // FOLD-V4: run the cheap checks before any signature is verified.
         let claim = AllegedOffence::from_evidence(&evidence, &self.committee).map_err(not_verified)?;
         self.check_evidence_admissible(&claim)?;
-        let is_known = match &claim.slot {
+        let subject_exists = match &claim.slot {
             StatementSlot::Plan { target, .. } => self.has_target(target),
             StatementSlot::Head { shard, .. } => self.has_shard(shard),
             StatementSlot::Advice { policy, .. } => self.has_policy(policy),
@@ -90,7 +97,7 @@ impl ReplicatedState {
             | StatementSlot::Height(_)
             | StatementSlot::HeightInView { .. } => true,
         };
-        if !is_known {
+        if !subject_exists {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
         // FOLD-V5: with an index, invalid evidence costs only two signature checks.

@@ -46,6 +46,8 @@ impl ReplicatedState {
             .collect()
     }
 
+    /// Builds the shard's newest head. Returns `None` if heads are omitted from the changes, or if there is
+    /// no agreed time yet.
     fn derive_head(&self, shard: usize) -> Option<FoldChange> {
         if self.is_for_decisions_only {
             return None;

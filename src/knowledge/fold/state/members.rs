@@ -60,7 +60,8 @@ impl ReplicatedState {
         &self.inventory
     }
 
-    /// Verifies and stores an agent's list (FOLD-M3).
+    /// Verifies and stores an agent's list of its engine's objects, and updates the pattern's members
+    /// (FOLD-M3).
     pub(super) fn apply_object_list(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let agents =
             |pattern: &str| self.operations.pattern_controls(pattern).map(TargetControls::bound_agent_keys);
@@ -74,6 +75,7 @@ impl ReplicatedState {
         if now.since(list.at).max(list.at.since(now)) > LIST_LIFETIME {
             return changes.push(refused("an object list has expired, or is dated in the future".to_owned()));
         }
+        // FOLD-M5: the plans of members that the engine no longer lists may have to be withdrawn.
         let missing = list.missing.iter().filter_map(|id| self.genesis.target_index(id)).collect();
         self.inventory.record_list(list, signer, &self.genesis, now);
         self.decide_again(missing, changes);
@@ -96,12 +98,14 @@ impl ReplicatedState {
         if !self.inventory.is_batch_due(&self.genesis, now) {
             return;
         }
-        let mut free_stops =
+
+        // A retired member keeps its stops. Retirements may fill only half of the capacity for such stops.
+        let mut stop_capacity =
             (MAX_REMOVED_STOPPED_TARGETS / 2).saturating_sub(self.operations.removed.0.len());
         let mut joining: Vec<Target> = Vec::new();
         let mut retiring: Vec<TargetId> = Vec::new();
         for pattern in self.genesis.patterns() {
-            retiring.extend(self.members_to_retire(pattern, now, &mut free_stops));
+            retiring.extend(self.members_to_retire(pattern, now, &mut stop_capacity));
             let new = self.inventory.take_joining(pattern, &self.genesis);
             if !new.is_empty() {
                 let capacity = (pattern.max_members as usize)
@@ -117,13 +121,13 @@ impl ReplicatedState {
         for id in &retiring {
             staying.remove(id);
         }
-        let place = |targets| place_targets(&self.genesis, &self.genesis.targets, targets);
+        let place_in_genesis = |targets| place_targets(&self.genesis, &self.genesis.targets, targets);
         let mut genesis = None;
         // A pattern whose new members do not fit must not keep out those of others.
         for members in joining.chunk_by(|one, other| one.pattern() == other.pattern()) {
             let mut wanted = staying.clone();
             wanted.extend(members.iter().map(|member| (member.id.clone(), member.clone())));
-            match place(wanted.clone()) {
+            match place_in_genesis(wanted.clone()) {
                 Ok(placed) => {
                     staying = wanted;
                     genesis = Some(placed);
@@ -131,15 +135,25 @@ impl ReplicatedState {
                 Err(why) => self.inventory.record_refused_batch(members, &why.to_string()),
             }
         }
-        let genesis = genesis.or_else(|| place(staying).ok());
+
+        // If no member could join, apply the retirements alone.
+        let genesis = genesis.or_else(|| place_in_genesis(staying).ok());
         if let Some(genesis) = genesis.filter(|genesis| genesis.targets != self.genesis.targets) {
+            // No operator signs a change of members, so there are no requests.
             self.change_policies(genesis, &BTreeMap::new(), changes);
             self.refresh_shard_metadata(changes);
         }
     }
 
     /// Returns the missing members whose retirement ends no stop, halt, hold or cooldown (FOLD-M5, FOLD-M7).
-    fn members_to_retire(&self, pattern: &Pattern, now: UnixMillis, free_stops: &mut usize) -> Vec<TargetId> {
+    /// `stop_capacity` is the number of stopped members that may still be retired, and is reduced
+    /// accordingly.
+    fn members_to_retire(
+        &self,
+        pattern: &Pattern,
+        now: UnixMillis,
+        stop_capacity: &mut usize,
+    ) -> Vec<TargetId> {
         let mut due = self.inventory.due_to_retire(pattern.name(), now);
         if due.is_empty() {
             return due;
@@ -149,14 +163,16 @@ impl ReplicatedState {
             let Some(index) = self.genesis.target_index(id) else { return false };
             let is_needed = self.halted_templates().values().any(|halt| halt.targets.contains(id))
                 || self.proposals.holder(id).is_some_and(|holder| !self.has_outlasted_its_hold(holder));
-            let stops = usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
-            let histories =
+            let stops_to_keep =
+                usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
+            let histories_to_keep =
                 usize::from(self.targets.recent_history(index).is_some_and(|history| history.restrains(now)));
-            if is_needed || stops > *free_stops || histories > capacity_to_remember {
+            // A member stays until there is capacity to keep whatever still restrains it.
+            if is_needed || stops_to_keep > *stop_capacity || histories_to_keep > capacity_to_remember {
                 return false;
             }
-            *free_stops -= stops;
-            capacity_to_remember -= histories;
+            *stop_capacity -= stops_to_keep;
+            capacity_to_remember -= histories_to_keep;
             true
         });
         due
@@ -179,6 +195,7 @@ impl ReplicatedState {
             if target.kind == TargetKind::Removed {
                 if let Some((former, mut history)) = former.zip(self.targets.recent_history(index)) {
                     if former.pattern().is_some() && self.proposals.holder(&former.id).is_some() {
+                        // The proposal that holds the member ends with its removal, and will not resume it.
                         history.disown_pause();
                     }
                     self.inventory.remember(former, history, now);

@@ -48,6 +48,7 @@ impl ReplicatedState {
 
     /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
     pub(super) fn exceeds_pause_cap(&self, plan: &Plan, policy: &Policy, index: usize) -> bool {
+        // PLAN-45: fallback plans are exempt from the cap.
         let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
         if !is_pause {
             return false;
@@ -57,10 +58,12 @@ impl ReplicatedState {
             return false;
         }
         let quota = self.quotas_of(template).remove(&self.genesis.targets[index].pattern());
+        // Pausing a target that already counts towards the cap adds nothing.
         quota.is_some_and(|(_, quota)| quota.is_used_up()) && !self.holds_paused(policy, index)
     }
 
-    /// Returns the quota of each group, with one of its targets.
+    /// Returns the template's pause quota for each pattern, with one of the pattern's targets. The key `None`
+    /// stands for the targets that belong to no pattern.
     fn quotas_of(&self, template: &Template) -> BTreeMap<Option<&str>, (&Target, PauseQuota)> {
         let mut groups = BTreeMap::new();
         for (instance, index) in self.genesis.policies[template.places.clone()].iter().zip(&template.targets)
@@ -68,6 +71,7 @@ impl ReplicatedState {
             let target = &self.genesis.targets[*index];
             let (_, quota) = groups.entry(target.pattern()).or_insert((target, PauseQuota::default()));
             quota.targets += 1;
+            // PLAN-45: an operator is responsible for a stopped target, so it does not count.
             if self.holds_paused(instance, *index) && !self.is_taken_over(*index) {
                 quota.held += 1;
             }
@@ -92,7 +96,8 @@ impl ReplicatedState {
         author.is_some_and(|author| author.pauses_for_symptom && self.genesis.policy(&author.name).is_none())
     }
 
-    /// Returns the instance that takes over an orphaned pause, preferring one that pages if its author did.
+    /// Returns the template instance that takes over a pause whose policy was renamed or removed. It prefers
+    /// an active one with the same `page` setting as that policy.
     pub(super) fn heir_of_pause(&self, index: usize) -> Option<&Policy> {
         if !self.has_orphaned_pause(index) {
             return None;
@@ -111,10 +116,14 @@ impl ReplicatedState {
     }
 
     /// Returns whether the engine has committed the instance's pause after its request failed, or still may.
+    /// Returns `None` if the newest plan is not an unapplied pause.
     fn may_have_paused_late(&self, instance: &Policy, index: usize) -> Option<bool> {
-        let newest = self.targets.provenance(index)?.changes().last()?;
-        let author = &newest.author;
-        if newest.is_applied || !author.pauses_for_symptom || newest.made != (DesiredState::Paused {}) {
+        let newest_change = self.targets.provenance(index)?.changes().last()?;
+        let author = &newest_change.author;
+        if newest_change.is_applied
+            || !author.pauses_for_symptom
+            || newest_change.made != (DesiredState::Paused {})
+        {
             return None;
         }
         let view = self.targets.belief(index)?;
@@ -122,6 +131,7 @@ impl ReplicatedState {
         let has_just_failed = self.targets.plan_without_receipt(index).is_none()
             && view.restraints.backoff_until.is_some_and(|until| now < until)
             && now < view.as_of.plus(LATE_WRITE_PERIOD);
+        // The pause of a renamed or removed policy counts for every instance that covers the target.
         let is_own = author.name == instance.name || self.genesis.policy(&author.name).is_none();
         Some(is_own && (has_just_failed || self.has_pause_of_unknown_origin(index)))
     }

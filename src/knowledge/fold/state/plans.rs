@@ -18,6 +18,7 @@ use quorate_documents::{
 use quorate_types::{Digest, Envelope, EnvelopeError, TargetId, UnixMillis};
 
 impl ReplicatedState {
+    /// Verifies a plan's certificate, and logs or refuses the plan. A logged plan starts a new head.
     pub(super) fn apply_certified_plan(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
         if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.duplicate_plan_digest(envelope)) {
@@ -81,7 +82,8 @@ impl ReplicatedState {
             return Err(PlanRefusal::Stopped); // FOLD-O7
         }
         if plan.seq <= controls.resumed_in_cycle() {
-            return Err(PlanRefusal::BeforeResume); // FOLD-O7
+            // FOLD-O7: the plan was decided before the target was resumed.
+            return Err(PlanRefusal::BeforeResume);
         }
         let policy = origin.authoring_policy(&self.genesis);
         if policy.is_some_and(|policy| self.exceeds_pause_cap(plan, policy, index)) {
@@ -95,9 +97,11 @@ impl ReplicatedState {
         let controls = self.operations.target_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         if let Some(provenance) = self.targets.provenance_mut(index) {
             if controls.lacks_approvals() {
+                // The previous plan never got its approvals, so no agent can have applied it.
                 provenance.forget_newest_plan();
             }
-            provenance.record_plan(plan, author, false);
+            let is_applied = false;
+            provenance.record_plan(plan, author, is_applied);
         }
         controls.record_new_plan(approvals); // FOLD-O6, FOLD-G1
         self.record_proposal_plan(certified);
@@ -105,11 +109,14 @@ impl ReplicatedState {
         Ok((index, now, superseded))
     }
 
+    /// Returns the policy or proposal that the plan came from, or `None` if neither is in effect.
     fn plan_origin(&self, plan: &Plan) -> Option<PlanOrigin> {
         let (name, policy, is_proposal) = if let Some(index) = self.policies.get(&plan.policy) {
             (self.genesis.policies.get(*index)?.name.clone(), Some(*index), false)
         } else {
             let proposal = self.proposal_for_plan(plan)?; // FOLD-Q5
+            // A proposal that is no longer open is being rolled back, and a rollback is not evaluated by the
+            // finding.
             let finding = if proposal.is_open() { proposal.change.finding.as_ref() } else { None };
             (proposal.label(), finding.and_then(|name| self.genesis.policy_index(name)), true)
         };
@@ -117,6 +124,7 @@ impl ReplicatedState {
         Some(PlanOrigin { name, is_proposal, policy, baseline })
     }
 
+    /// Logs or refuses an agent's receipt, and appends the resulting changes.
     pub(super) fn apply_receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<FoldChange>) {
         let target = match claimed_target(&envelope) {
             Ok(target) => target,
@@ -126,13 +134,15 @@ impl ReplicatedState {
                 return;
             }
         };
-        let withdrawn = self.genesis.target_index(&target).filter(|index| self.targets.is_withdrawn(*index));
+        // Check this first, because logging the receipt clears the withdrawal.
+        let withdrawn_index =
+            self.genesis.target_index(&target).filter(|index| self.targets.is_withdrawn(*index));
         match self.log_receipt(&target, &envelope) {
-            Ok((verified, turn, fact)) => {
+            Ok((verified, turn, manual_change)) => {
                 let receipt = Box::new(verified.receipt().clone());
                 changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
-                changes.extend(fact);
-                if let Some(index) = withdrawn {
+                changes.extend(manual_change);
+                if let Some(index) = withdrawn_index {
                     self.reinstate_withdrawn_plan(index, verified.receipt(), changes);
                 }
             }
@@ -140,6 +150,8 @@ impl ReplicatedState {
         }
     }
 
+    /// Verifies a receipt and updates its target. Returns the receipt, whether it is its key's newest, and
+    /// the manual change that it reveals, if any.
     fn log_receipt(
         &mut self,
         id: &TargetId,
@@ -163,15 +175,20 @@ impl ReplicatedState {
         let receipt = verified.receipt();
         self.targets.check_receipt(index, target, receipt)?; // FOLD-A1, FOLD-A2
         let digest = verified.digest();
+
+        // After a key rotation, an agent signs its queued receipts again, so the counter alone misses
+        // replays.
         if self.targets.has_recent_receipt(index, digest) {
             return Err(ReceiptRefusal::Replayed); // FOLD-A3
         }
-        let taken = self.operations.consume_receipt_counter(index, verified.signer(), receipt.counter);
-        let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
-        let fact = if turn == ReceiptOrder::Newest { self.observe_receipt(index, receipt) } else { None };
-        let is_applied = self.targets.log_receipt(index, receipt, digest, turn); // FOLD-A4
+        let consumed = self.operations.consume_receipt_counter(index, verified.signer(), receipt.counter);
+        let order = consumed.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
+        // A late receipt describes a past state.
+        let manual_change =
+            if order == ReceiptOrder::Newest { self.observe_receipt(index, receipt) } else { None };
+        let is_newly_applied = self.targets.log_receipt(index, receipt, digest, order); // FOLD-A4
         if let Some(now) = self.agreed.now() {
-            if is_applied {
+            if is_newly_applied {
                 // FOLD-E10: a plan that was applied late gets a new verification period.
                 self.targets.postpone_evaluation(
                     index,
@@ -182,6 +199,6 @@ impl ReplicatedState {
             }
             self.targets.update_changing_targets(index, &self.genesis, &self.operations, now);
         }
-        Ok((verified, turn, fact))
+        Ok((verified, order, manual_change))
     }
 }

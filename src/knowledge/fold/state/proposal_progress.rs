@@ -32,9 +32,11 @@ impl ReplicatedState {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
             let has_ended = |policy: &String| !self.proposals.findings.contains(policy);
+            // Under rules 4, a proposal gets no plan while the finding that it names is absent.
             let lacks_finding = self.genesis.rules.proposals_need_a_shortage()
                 && proposal.is_open()
                 && proposal.change.finding.as_ref().is_some_and(has_ended);
+            // FOLD-U2: a stop only delays a rollback, so that rollback stays due.
             if is_due(proposal, now)
                 && !lacks_finding
                 && self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
@@ -56,10 +58,12 @@ impl ReplicatedState {
         (is_due(proposal, self.now()?) && plan.reason == expected).then_some(proposal)
     }
 
+    /// Advances the proposal that a newly logged plan came from, if any.
     pub(super) fn record_proposal_plan(&mut self, certified: &Certified<Plan>) {
         let plan = certified.document();
         let Some(proposal) = self.proposals.find_mut(&plan.target, plan.policy) else { return };
         if let ProposalState::Restoring { due_ms, .. } = &mut proposal.state {
+            // No further rollback is due while this one waits for the agent.
             *due_ms = None;
         } else {
             proposal.state = ProposalState::Planned;
@@ -87,6 +91,7 @@ impl ReplicatedState {
             } else if let FoldChange::Target { target, .. } = change {
                 targets.push(target.clone());
             } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
+                // An operator's request, such as a stop or a suspension, can affect any proposal.
                 affects_all |= !request.is_from_proposer();
             } else if let FoldChange::PoliciesChanged(_) = change {
                 affects_all = true;
@@ -100,10 +105,12 @@ impl ReplicatedState {
             self.advance_proposals(target, changes);
         }
         if affects_all {
+            // Drop old records. The book is moved out so that the closures can borrow the rest of the state.
             let mut book = std::mem::take(&mut self.proposals);
             book.drop_old(|proposal| {
                 self.plan_lacks_receipt(proposal) || self.end_of_late_change(proposal).is_some()
             });
+            // Under rules 4, a disabled key stays disabled even if its proposer is removed and added again.
             book.proposers.retain(|key, record| {
                 self.genesis.governance.proposer_by_key(*key).is_some()
                     || (self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty())
@@ -137,6 +144,7 @@ impl ReplicatedState {
                 && receipt.outcome == (ReceiptOutcome::Applied {})
                 && matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED)
             {
+                // Another agent made the pause for this plan, so follow the plan again and start its hold.
                 proposal.state = ProposalState::Planned;
             }
         }
@@ -150,12 +158,15 @@ impl ReplicatedState {
         plan.is_some_and(|plan| plan.document().policy == proposal.id)
     }
 
+    /// Moves each of the target's proposals to the state that it should have now, and appends the resulting
+    /// changes.
     fn advance_proposals(&mut self, target: &TargetId, changes: &mut Vec<FoldChange>) {
         for position in 0..self.proposals.by_target.get(target).map_or(0, Vec::len) {
             let before = &self.proposals.by_target[target][position];
             let Some(mut after) = self.advance(before).filter(|after| after != before) else { continue };
             let is_cancelled = before.state == ProposalState::Planned
                 && matches!(after.state, ProposalState::Refused { .. });
+            // Report only a move to another state, not a change of its details.
             if std::mem::discriminant(&before.state) != std::mem::discriminant(&after.state) {
                 after.updated_ms = self.now().unwrap_or_default();
                 changes.push(proposal_change(&after));
@@ -169,14 +180,15 @@ impl ReplicatedState {
                 self.targets.invalidate_changing_targets();
                 self.renew_head(index / SHARD_TARGETS, changes);
             }
-            if let Some(known) = self.proposals.find_mut(target, after.id) {
-                *known = after;
+            if let Some(stored) = self.proposals.find_mut(target, after.id) {
+                *stored = after;
             }
         }
     }
 
     /// Returns the proposal as it should be now, or `None` if it stays as it is.
     fn advance(&self, proposal: &Proposal) -> Option<Proposal> {
+        // `facts` is an error if the target was removed.
         let facts = self.target_facts(&proposal.change.target);
         let state = match (&proposal.state, &facts) {
             (ProposalState::Waiting | ProposalState::Approved, _) => {
@@ -189,12 +201,14 @@ impl ReplicatedState {
             (ProposalState::Holding { .. } | ProposalState::Restoring { .. }, Err(gone)) => {
                 ProposalState::Ended { why: gone.to_string() }
             }
+            // FOLD-Q6: a late receipt may show that a refused proposal's plan was applied after all.
             (ProposalState::Planned | ProposalState::Refused { .. }, Ok(facts)) => {
                 self.follow_plan(proposal, facts)?
             }
             (ProposalState::Holding { .. } | ProposalState::Restoring { .. }, Ok(facts)) => {
                 self.follow_hold(proposal, facts)?
             }
+            // The plan is no longer being evaluated, so no result will arrive.
             (ProposalState::Applied, _)
                 if proposal.awaits_evaluation() && !self.is_being_evaluated(proposal) =>
             {
@@ -234,6 +248,7 @@ impl ReplicatedState {
         let plan = self.newest_plan(&proposal.change.target)?;
         let facts = self.target_facts(&proposal.change.target).ok()?;
         let changed_at = facts.blockers.changed_by_hand?;
+        // A late write looks like a manual change to the proposed state while the plan was valid.
         let is_its_change = matches!(proposal.state, ProposalState::Refused { .. })
             && plan.digest() == own_plan
             && facts.state.state == proposal.change.to
@@ -258,6 +273,7 @@ impl ReplicatedState {
         facts.check_change(&proposal.change, grant)?;
         let is_shadow = facts.target.mode == PolicyMode::Shadow
             || grant.is_some_and(|grant| grant.mode == PolicyMode::Shadow);
+        // The author's name and owner, and the finding that applies, must be the same as at submission.
         if is_shadow
             || author != proposal.author
             || self.resolve_finding(&proposal.change, grant)? != proposal.change.finding
@@ -271,6 +287,7 @@ impl ReplicatedState {
     }
 
     /// Checks an open proposal again, because its author, its grant or its target may have changed (FOLD-Q4).
+    /// Returns the proposal with its approvals updated.
     fn recheck_open(
         &self,
         proposal: &Proposal,
@@ -293,6 +310,7 @@ impl ReplicatedState {
     }
 
     /// Follows a proposal's plan until it is applied. A late receipt revives a refused proposal (FOLD-Q6).
+    /// Returns the next state, or `None` if it stays the same.
     fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let (_, digest) = proposal.plan?;
         let target = &facts.target.id;
@@ -303,13 +321,18 @@ impl ReplicatedState {
             && facts.state.state == plan.desired
             && last_logged.is_some_and(|logged| logged.applied && logged.policy == proposal.label())
         {
+            // The hold starts when the plan was applied, which is at the latest when the plan expired.
             let holding =
                 |hold| ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) };
             return Some(proposal.change.hold.map_or(ProposalState::Applied, holding));
         }
+
+        // The proposal is already refused.
         if proposal.state != ProposalState::Planned {
             return None;
         }
+
+        // The plan is not applied. Refuse the proposal if there is a reason, and otherwise keep waiting.
         let why = if !self.plan_lacks_receipt(proposal) {
             format!("the agent could not apply its plan; see `quorate history --target {target}`")
         } else if facts.is_stopped {
@@ -334,6 +357,7 @@ impl ReplicatedState {
         let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
         let mut blockers = facts.blockers;
         if self.genesis.rules.derives_modes() && proposal.change.to == (DesiredState::Paused {}) {
+            // The pause may be this plan's own, observed before its receipt.
             blockers.is_paused_by_hand = false;
         }
         let refusal =
@@ -387,7 +411,8 @@ impl ReplicatedState {
             && controls.is_some_and(|controls| controls.stops().any(|(key, _)| key == KeyId::ZERO))
     }
 
-    /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7).
+    /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7). Returns the next state,
+    /// or `None` if it stays the same.
     fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let change = &proposal.change;
         let now = facts.now;
@@ -400,6 +425,7 @@ impl ReplicatedState {
             return ended(format!("someone changed the target to {}", facts.state.state));
         }
         if let ProposalState::Holding { until_ms } = proposal.state {
+            // After a recovery, the present pause may be a person's, so only an operator may end it.
             let due_ms = Some(if self.may_have_lost_its_rollback(proposal) { NEVER_DUE } else { now });
             return (now >= until_ms).then_some(ProposalState::Restoring { due_ms, failures: 0 });
         }
@@ -409,10 +435,13 @@ impl ReplicatedState {
         } else if self.may_have_lost_its_rollback(proposal) {
             Some(ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures })
         } else if due_ms.is_some() {
+            // A rollback is already scheduled.
             None
         } else if self.plan_lacks_receipt(proposal) {
+            // Wait for the rollback's receipt. If no agent can apply it any more, plan another.
             (!self.may_agent_apply(facts)).then_some(ProposalState::Restoring { due_ms: Some(now), failures })
         } else if self.genesis.rules.restores_every_hold() || failures + 1 < MAX_RESTORE_FAILURES {
+            // The agent could not apply the rollback, so retry later. Rules 4 have no attempt limit.
             let due_ms = Some(now.plus(self.genesis.governance.proposals.verify_within));
             Some(ProposalState::Restoring { due_ms, failures: failures.saturating_add(1) })
         } else {
@@ -430,10 +459,10 @@ impl ReplicatedState {
     ) {
         let now = self.now();
         let Some(proposals) = self.proposals.by_target.get_mut(target) else { return };
-        let own = proposals.iter_mut().find(|proposal| {
+        let evaluated = proposals.iter_mut().find(|proposal| {
             proposal.plan.is_some_and(|(_, digest)| digest == plan) && proposal.change.finding.is_some()
         });
-        let Some(proposal) = own else { return };
+        let Some(proposal) = evaluated else { return };
         let is_in_force = matches!(proposal.state, ProposalState::Applied | ProposalState::Holding { .. });
         if effect == PlanEffect::Worse && is_in_force && !stays_if_worse(&proposal.change, &self.genesis) {
             proposal.state = ProposalState::Restoring { due_ms: now, failures: 0 };
@@ -443,6 +472,7 @@ impl ReplicatedState {
         self.set_proposal_effect(target, id, effect.as_str());
     }
 
+    /// Stores a proposal's effect, and counts it in its proposer's record.
     fn set_proposal_effect(&mut self, target: &TargetId, id: Digest, effect: &str) {
         let Some(proposal) = self.proposals.find_mut(target, id) else { return };
         proposal.effect = Some(effect.to_owned());
@@ -467,6 +497,7 @@ impl ReplicatedState {
             let state = self.target(genesis.target_index(&change.target)?)?;
             let is_untouched =
                 state.state == change.from && state.recent_plans.iter().all(|plan| plan.at < *submitted_ms);
+            // Any change to the target hides how the finding would have developed without one.
             if !is_untouched {
                 return None;
             }

@@ -65,6 +65,8 @@ impl ReplicatedState {
     pub fn record_findings(&mut self, findings: &[Finding]) {
         if self.genesis.rules.accepts_proposals() {
             let proven = findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
+            // FOLD-Q8: under rules 4, a recommended size counts as a finding only if it is larger than the
+            // current one.
             let symptoms = proven.filter(|finding| {
                 finding.symptom != Symptom::Capacity
                     || !self.genesis.rules.proposals_need_a_shortage()
@@ -74,7 +76,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns `None` if the finding is not about a size, such as that of a brake.
+    /// Returns whether the finding recommends a larger size than its target has. Returns `None` if the
+    /// finding is not about a size, such as that of a brake.
     fn recommends_growth(&self, finding: &Finding) -> Option<bool> {
         let action = self.genesis.policy(finding.policy.as_ref()?)?.action.as_ref()?;
         if action.change != ActionKind::Scale {
@@ -93,6 +96,8 @@ impl ReplicatedState {
         }
         let (author, grant) = self.find_author(author, &change.target)?;
         let facts = self.target_facts(&change.target)?;
+
+        // If a stop is the reason, use the refusal that also states when the stop ends.
         facts.check_change(change, grant).map_err(|refusal| {
             self.stop_refusal(&change.target).filter(|stop| stop.limit == refusal.limit).unwrap_or(refusal)
         })?;
@@ -116,6 +121,8 @@ impl ReplicatedState {
             effect: None,
             baseline: Vec::new(),
         };
+
+        // A proposal in shadow mode is only recorded. Any other gets its state from its approvals.
         if !is_shadow {
             self.update_approvals(&mut proposal, grant, facts.target)?;
         }
@@ -130,6 +137,7 @@ impl ReplicatedState {
         move |proposal| {
             let target = &proposal.change.target;
             if matches!(proposal.state, ProposalState::Restoring { .. }) {
+                // A rollback is exempt from the other limits.
                 return self
                     .stop_refusal(target)
                     .or_else(|| self.target_facts(target).ok()?.check_uncontradicted().err());
@@ -205,6 +213,7 @@ impl ReplicatedState {
                     format!("the scope of operator {} allows only: {scope}", operator.name),
                 );
             }
+            // An operator is limited by a scope, and has no grant.
             return Ok((Party::from(operator), None));
         }
         let Some((name, grant)) = self.genesis.governance.proposer_by_key(keyid) else {
@@ -224,10 +233,11 @@ impl ReplicatedState {
         grant: Option<&Proposer>,
     ) -> Verdict<Option<String>> {
         let resolve = |name: &String| {
+            // A template's name stands for its instance for this target.
             let names = [name.clone(), instance_name(name, &change.target)];
             names.into_iter().find(|name| self.has_policy(name)).ok_or_else(|| {
-                let what = if split_instance_name(name).is_some() { "" } else { " for this target" };
-                ProposalRefusal::new("finding", format!("there is no policy {}{what}", name.escape_debug()))
+                let hint = if split_instance_name(name).is_some() { "" } else { " for this target" };
+                ProposalRefusal::new("finding", format!("there is no policy {}{hint}", name.escape_debug()))
             })
         };
         let required = grant.and_then(|grant| grant.only_when.as_ref()).map(resolve).transpose()?;
@@ -240,7 +250,9 @@ impl ReplicatedState {
         }
     }
 
+    /// Checks a proposer's hourly budget, and any author's limit on unfinished proposals.
     fn check_author_limits(&self, author: KeyId, grant: Option<&Proposer>, now: UnixMillis) -> Verdict {
+        // The budget is used up if the last `per_hour` proposals are all less than an hour old.
         if let Some((grant, record)) = grant.zip(self.proposals.proposer(author))
             && let Some(oldest) = record.submitted_ms.iter().rev().nth(grant.per_hour as usize - 1)
             && now.since(*oldest) < PLAN_HISTORY_RETENTION
@@ -271,21 +283,25 @@ impl ReplicatedState {
             let scope = self.operators.scope_of(key);
             key != proposal.author.keyid && scope.allows(RequestKind::Approve) && scope.covers(&target.id)
         };
-        let mut approvers: Vec<Party> = self
+        let mut eligible: Vec<Party> = self
             .operators
             .iter()
             .filter(|(key, _)| may_approve(*key))
             .map(|(_, operator)| operator.into())
             .collect();
         // Suspended operators count here, or suspending a key would lower the requirement.
-        proposal.needs_other_owners = approvers.iter().any(|party| party.owner != proposal.author.owner);
-        approvers.retain(|party| !self.operations.suspended.contains(&party.keyid));
+        proposal.needs_other_owners = eligible.iter().any(|party| party.owner != proposal.author.owner);
+        eligible.retain(|party| !self.operations.suspended.contains(&party.keyid));
         proposal.approvals_needed =
             grant.map_or(self.genesis.governance.proposals.approvals, |grant| grant.approvals);
+
+        // The target's owner must take part, unless the proposer's grant asks for no approvals.
         proposal.required_owner = grant.is_none_or(|grant| grant.approvals > 0).then(|| target.owner.clone());
-        proposal.approved_by.retain(|party| approvers.contains(party));
+        proposal.approved_by.retain(|party| eligible.contains(party));
         let missing = proposal.missing_approvals();
-        let can_be_approved = proposal.shortfall(approvers.iter()) == (0, None);
+
+        // Check that no approval and no required owner would be missing if every eligible operator approved.
+        let can_be_approved = proposal.shortfall(eligible.iter()) == (0, None);
         if !can_be_approved {
             let table = if grant.is_some() {
                 "its [[proposer]] table"
@@ -316,7 +332,8 @@ impl ReplicatedState {
                 if self.genesis.rules.guards_proposal_requests()
                     && self.proposals.find(&change.target, request.digest()).is_some()
                 {
-                    return refuse("identical", IDENTICAL_REQUEST); // FOLD-Q11
+                    // FOLD-Q11: the request's digest is the proposal's ID, so it must be unique.
+                    return refuse("identical", IDENTICAL_REQUEST);
                 }
                 return self.try_proposal(request.digest(), signer.keyid, change).map(Some);
             }
@@ -343,6 +360,7 @@ impl ReplicatedState {
                 ProposalState::Holding { .. } | ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }
             )
         {
+            // Roll back now. This also releases a rollback that a recovery left to an operator.
             proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
         } else {
             let cause = if matches!(action, ProposalAction::EndHold { .. }) {
@@ -374,19 +392,25 @@ impl ReplicatedState {
         }
         let Some(mut proposal) = decided else { return };
         proposal.updated_ms = self.now().unwrap_or_default();
-        if let Some(known) = self.proposals.find_mut(&proposal.change.target, proposal.id) {
-            if known.state != proposal.state {
+
+        // An approval, a rejection or the end of a hold updates a stored proposal.
+        if let Some(stored) = self.proposals.find_mut(&proposal.change.target, proposal.id) {
+            if stored.state != proposal.state {
                 changes.push(proposal_change(&proposal));
             }
-            *known = proposal;
+            *stored = proposal;
             return;
         }
+
+        // The proposal is new. A proposer's counts towards its hourly budget.
         if proposal.is_from_proposer {
             let times = &mut self.proposals.proposers.entry(proposal.author.keyid).or_default().submitted_ms;
             times.retain(|time| proposal.submitted_ms.since(*time) < PLAN_HISTORY_RETENTION);
             times.push(proposal.submitted_ms);
         }
         let policy = proposal.change.finding.as_ref().and_then(|name| self.genesis.policy_index(name));
+
+        // A proposal in shadow mode has no plan to hold the values against which it is evaluated.
         if proposal.state == ProposalState::Shadow
             && let Some(index) = policy
         {

@@ -58,9 +58,11 @@ impl ReplicatedState {
         let targets = self.guarded_targets(proposer);
         let scope = self.operators.scope_of(operator);
         let owner = self.operators.find_by_key(operator).map(|operator| &operator.owner);
+        // FOLD-Q11: to undo another's request, an operator needs all of the proposer's targets in scope, and
+        // must act for the owner of one.
         let may_take_over = targets.iter().all(|target| scope.covers(&target.id))
             && (targets.is_empty() || targets.iter().any(|target| Some(&target.owner) == owner));
-        let cannot_undo = |by: KeyId| {
+        let cannot_undo_own_request = |by: KeyId| {
             self.operators.find_by_key(by).is_none()
                 || self.operations.suspended.contains(&by)
                 || !self.operators.scope_of(by).allows(RequestKind::Resume)
@@ -68,7 +70,7 @@ impl ReplicatedState {
         };
         let record = self.proposals.proposer(proposer.key_id());
         let disablers = record.into_iter().flat_map(|record| record.disabled_by.keys().copied());
-        disablers.filter(|by| *by == operator || (may_take_over && cannot_undo(*by))).collect()
+        disablers.filter(|by| *by == operator || (may_take_over && cannot_undo_own_request(*by))).collect()
     }
 
     pub(super) fn disable_proposer(&mut self, operator: Party, name: &str) {

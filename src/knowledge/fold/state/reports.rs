@@ -38,6 +38,7 @@ use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 const NON_CONSENSUS_PROTOCOL_ID: u8 = 0;
 
 impl ReplicatedState {
+    /// Verifies a replica's report, records its time, stores it, and closes the windows that are then ready.
     pub(super) fn apply_report(
         &mut self,
         report: &SignedReport,
@@ -56,22 +57,26 @@ impl ReplicatedState {
         // FOLD-C3, FOLD-T1: the time counts even if the body or the window is refused.
         self.record_replica_time(replica, header.signed_at, changes);
         let series_limit = self.genesis.parameters.series_limit as usize;
-        let series = summary.series.len() - usize::from(summary.incomplete_series().is_some());
-        let kept = if body.size_bytes() > MAX_REPORT_BODY_BYTES
-            || series > series_limit
+
+        // The list of incomplete series is stored like a series, but does not count towards the limit.
+        let series_count = summary.series.len() - usize::from(summary.incomplete_series().is_some());
+        let stored = if body.size_bytes() > MAX_REPORT_BODY_BYTES
+            || series_count > series_limit
             || body.digest() != header.body
         {
             Err(ReportRefusal::BadBody)
         } else {
-            let held = StoredReport { header: header.clone(), summary };
-            self.windows.insert_report(held, &self.agreed, &self.genesis.parameters)
+            let stored_report = StoredReport { header: header.clone(), summary };
+            self.windows.insert_report(stored_report, &self.agreed, &self.genesis.parameters)
         };
-        if let Err(why) = kept {
+        if let Err(why) = stored {
             changes.push(FoldChange::ReportRefused { replica, why });
         }
         self.close_windows(changes); // FOLD-C4
     }
 
+    /// Verifies a replica's signed clock reading, records its time, and closes the windows that are then
+    /// ready.
     pub(super) fn apply_clock_reading(&mut self, signed: &SignedClockReading, changes: &mut Vec<FoldChange>) {
         let replica = signed.tick.replica;
         let statement = signed.tick.signing_bytes(&self.committee.domain(NON_CONSENSUS_PROTOCOL_ID));
@@ -84,6 +89,8 @@ impl ReplicatedState {
         self.close_windows(changes); // FOLD-C4
     }
 
+    /// Records a replica's signed time. If the agreed time advances into a new time slot, every shard gets a
+    /// new head.
     fn record_replica_time(
         &mut self,
         replica: ReplicaIndex,
@@ -99,6 +106,8 @@ impl ReplicatedState {
         }
     }
 
+    /// Closes each window that is ready: merges its reports into readings, and then evaluates everything that
+    /// is due.
     fn close_windows(&mut self, changes: &mut Vec<FoldChange>) {
         let Some(now) = self.agreed.now() else { return };
         let size = self.committee.size();
@@ -110,7 +119,8 @@ impl ReplicatedState {
                 self.streaks.skip_until(last.end_time(self.genesis.parameters.window));
                 changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
             }
-            let trusted = self.trusted_reports(&closing.reports); // COND-R4
+            // COND-R4: the values from quarantined replicas are left out.
+            let trusted = self.trusted_reports(&closing.reports);
             let mut closed = self.merge(&closing, &trusted, now);
             self.read_calendars(&mut closed);
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
@@ -120,25 +130,25 @@ impl ReplicatedState {
                 is_selector_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
             };
             let rules = self.genesis.rules;
-            // A window between two exports lacks nothing (ANA-B2).
-            let is_due = |selector| {
+            // Under rules 4, a window between two exports has no series, and that is not a loss (ANA-B2).
+            let expects_values = |selector| {
                 !rules.tracks_senders()
                     || is_selector_too_new(selector, &trusted, &self.selections, size)
                     || closed.series.keys().any(|key| selector_matches(rules, selector, key))
             };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
-                // MERGE-12: a conservation check needs enough reports for each of its selectors.
+                // MERGE-12: a conservation check balances three sums, so a part that is missing would look
+                // like a leak.
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
-                    && [&policy.indicator.selector, outflow, stock].into_iter().any(is_due)
+                    && [&policy.indicator.selector, outflow, stock].into_iter().any(expects_values)
                     && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
                 {
                     *reading = IndicatorReading::Unknown;
                 }
             }
-            // FOLD-E1
+            // FOLD-E1, FOLD-D1, FOLD-E8: evaluate plans, agents' reported states and shadow-mode plans.
             let effects =
                 self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations, &self.histories);
-            // FOLD-D1
             let contradicted = self.targets.check_reported_states(&closed, &self.genesis, size, is_partial);
             let scored = self.targets.evaluate_shadow_plans(&closed, &self.genesis); // FOLD-E8
             changes.push(FoldChange::WindowClosed(closed));
@@ -149,6 +159,8 @@ impl ReplicatedState {
         }
     }
 
+    /// Starts the next cycle, merges the `trusted` reports of a window, and updates the history of each
+    /// indicator.
     fn merge(
         &mut self,
         closing: &ClosingWindow,
@@ -163,19 +175,26 @@ impl ReplicatedState {
             Finality::Unconfirmed // FOLD-W7
         };
         let reports = weighted_summaries(trusted, &self.genesis, &self.selections);
-        let named = self.genesis.named_sources();
+        let named_sources = self.genesis.named_sources();
         let summaries: Vec<_> =
-            closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
+            closing.reports.iter().map(|(replica, report)| (*replica, &*report.summary)).collect();
         let is_read = |key: &SeriesKey| {
-            named.contains(&key.source) || self.selections.current_selection().is_read_by_selector(key)
+            named_sources.contains(&key.source)
+                || self.selections.current_selection().is_read_by_selector(key)
         };
+
+        // For the status page, find the replicas that received other telemetry than the rest.
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
-        let counted = CountedReports::new(self.genesis.rules, size, reports, named);
+        let counted = CountedReports::new(self.genesis.rules, size, reports, named_sources);
+
+        // Merging every series is costly, so skip it if nothing reads the result.
         let needs_series = !self.is_for_decisions_only || reads_single_series(&self.genesis);
         let series = if needs_series { counted.merge_all_series() } else { BTreeMap::new() };
         let is_sending = &|source: &_| has_source(&series, source);
         let pauses = &self.pause_quotas();
         let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending, pauses };
+
+        // Count the consecutive failures for each policy with `failing`.
         let streaks = self.streaks.read(&self.genesis, &self.targets, &input);
         let mut readings = read_indicators(
             &self.genesis,
@@ -189,8 +208,8 @@ impl ReplicatedState {
         if self.genesis.rules.tracks_senders() {
             periods::align(&self.genesis, &self.histories, &mut readings);
         }
-        let reporters = closing.reports.values().map(|held| {
-            let header = &held.header;
+        let reporters = closing.reports.values().map(|report| {
+            let header = &report.header;
             // COND-R4, MERGE-12: a report that was not merged counts as having missed everything.
             let is_merged =
                 self.selections.lookup(header.selection).is_ok() && trusted.contains_key(&header.replica);
@@ -213,10 +232,10 @@ impl ReplicatedState {
     /// (MERGE-8).
     fn per_report_values(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, PerReportValues> {
         let policies = self.genesis.policies.iter().enumerate();
-        let compared = policies.filter_map(|(index, policy)| match &policy.condition {
+        let values_by_policy = policies.filter_map(|(index, policy)| match &policy.condition {
             Condition::Expression { others, .. } if !others.is_empty() => {
-                let compared: Vec<_> = std::iter::once(&policy.indicator).chain(others).collect();
-                Some((index, counted.values_per_report(&compared)?))
+                let indicators: Vec<_> = std::iter::once(&policy.indicator).chain(others).collect();
+                Some((index, counted.values_per_report(&indicators)?))
             }
             Condition::Expression { .. }
             | Condition::Threshold { .. }
@@ -229,7 +248,7 @@ impl ReplicatedState {
             | Condition::Failing(_)
             | Condition::Detection { .. } => None,
         });
-        compared.collect()
+        values_by_policy.collect()
     }
 }
 
@@ -241,6 +260,7 @@ fn reads_single_series(genesis: &Genesis) -> bool {
 }
 
 /// Returns the reading of each indicator in a closed window, and updates what the fold remembers about them.
+/// `streaks` holds the counts of consecutive failures, which replace the merged values at their indexes.
 fn read_indicators(
     genesis: &Genesis,
     counted: &CountedReports<'_>,
@@ -256,6 +276,7 @@ fn read_indicators(
             Some(Silence::NoIncrease) => treat_zero_increase_as_no_samples(outcome), // FOLD-R8
             Some(Silence::NoSamples) | None => outcome,
         };
+        // Under rules 4, reports carry values forward. Earlier rules infer that from the history.
         if genesis.rules.tracks_senders() {
             let query = history.query(usage, window, genesis.parameters.window);
             let mut merged =

@@ -45,6 +45,7 @@ impl ReplicatedState {
         }
         let digest = Digest::of(verified.envelope().unverified_body());
         for (target, observation) in &verified.report().targets {
+            // One report can cover many targets, but counts only for those to which its key is bound.
             let is_bound = |index: &usize| {
                 self.operations.target(*index).is_some_and(|controls| controls.is_bound(verified.signer()))
             };
@@ -86,6 +87,7 @@ impl ReplicatedState {
             self.renew_head(shard, changes);
         }
         changes.extend(self.targets.halt_templates(&self.genesis, now));
+        // New backoffs and halts change which targets an operator may resume.
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 

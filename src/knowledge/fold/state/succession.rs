@@ -78,14 +78,14 @@ impl ReplicatedState {
         }
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        let judged = verify_next_root(
+        let verified = verify_next_root(
             envelope,
             parties,
             self.initial_genesis_digest,
             &self.operations,
             self.agreed.now(),
         );
-        match judged.and_then(|next| check_root_may_be_ordered(&next, parties).map(|()| next)) {
+        match verified.and_then(|next| check_root_may_be_ordered(&next, parties).map(|()| next)) {
             Ok(next) => {
                 self.next_root = Some(Box::new(next.clone()));
                 FoldChange::EpochEnded(Box::new(next))
@@ -143,25 +143,28 @@ impl ReplicatedState {
         bytes: &mut &[u8],
         verified: VerifiedPlans<'_>,
     ) -> Result<Self, RestoreError> {
-        let mut ended = self.clone();
-        ended.former_committees.pop();
-        ended.genesis.rules = encoded_rules_version(bytes).ok_or(RestoreError::Foreign)?;
-        ended.committee = before.committee().clone();
-        ended.operators = before.operators().clone();
-        let mut begun = ended
+        // Decoding checks the bytes against the committee and rules, so use those of the previous epoch.
+        let mut previous_epoch = self.clone();
+        previous_epoch.former_committees.pop();
+        previous_epoch.genesis.rules = encoded_rules_version(bytes).ok_or(RestoreError::Foreign)?;
+        previous_epoch.committee = before.committee().clone();
+        previous_epoch.operators = before.operators().clone();
+        let mut next = previous_epoch
             .decode_state_reusing(bytes, verified)?
             .into_next_epoch(self.committee.clone(), self.operators.clone());
-        if self.genesis.rules.tracks_senders() && !begun.genesis.rules.tracks_senders() {
-            begun.start_tracking_senders();
+
+        // An upgrade to rules 4 converts the readings and the targets' modes.
+        if self.genesis.rules.tracks_senders() && !next.genesis.rules.tracks_senders() {
+            next.start_tracking_senders();
         }
-        if self.genesis.rules.derives_modes() && !begun.genesis.rules.derives_modes() {
-            begun.start_deriving_modes();
+        if self.genesis.rules.derives_modes() && !next.genesis.rules.derives_modes() {
+            next.start_deriving_modes();
         }
-        begun.genesis.rules = self.genesis.rules; // FOLD-N7
-        begun.targets.add_targets(&begun.genesis);
-        begun.update_authority_for_new_epoch();
-        begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
-        Ok(begun)
+        next.genesis.rules = self.genesis.rules; // FOLD-N7
+        next.targets.add_targets(&next.genesis);
+        next.update_authority_for_new_epoch();
+        next.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
+        Ok(next)
     }
 
     /// Converts what the fold remembers about readings to rules 4 (FOLD-N10).
@@ -174,6 +177,8 @@ impl ReplicatedState {
         self.sliding_counts.date_at_window_starts(self.genesis.parameters.window);
     }
 
+    /// Applies the parameters of a new root. If the window length changes, converts every stored window index
+    /// (FOLD-N9).
     fn apply_epoch_parameters(&mut self, parameters: EpochParameters) {
         let before = self.genesis.parameters.window;
         self.genesis = self.genesis.clone().with_epoch_parameters(parameters);
@@ -200,19 +205,26 @@ impl ReplicatedState {
         let next = EpochContext { operators: &operators, committee: &committee, ..ended };
         self.conduct.start_next_epoch(ended, next); // COND-G5
         let owner = |operators: &Operators, key| Some(operators.find_by_key(key)?.owner.clone());
-        let before = std::mem::replace(&mut self.operators, operators);
+        let former_operators = std::mem::replace(&mut self.operators, operators);
+
+        // FOLD-N5: an operator's pending votes and signatures are dropped if a new scope might not allow
+        // them.
         let is_newly_limited = |key| {
             let scope = self.operators.scope_of(key);
-            !scope.is_unlimited() && scope != before.scope_of(key)
+            !scope.is_unlimited() && scope != former_operators.scope_of(key)
         };
-        for (key, _) in before.iter() {
+        for (key, _) in former_operators.iter() {
             if is_newly_limited(key) {
                 self.conduct.drop_operator_vote(key);
             }
         }
+
+        // Signatures count for an owner, so they are also dropped if the operator has left or has another
+        // owner.
         let stays = |key| {
             !is_newly_limited(key)
-                && owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now))
+                && owner(&self.operators, key)
+                    .is_some_and(|new_owner| owner(&former_operators, key) == Some(new_owner))
         };
         self.operations.retain_pending_signatures(stays); // FOLD-N5
         // FOLD-N3: logged plans keep the certificates of their own epoch.
@@ -220,6 +232,8 @@ impl ReplicatedState {
         self.next_root = None;
         self.waiting.clear();
         self.targets.invalidate_changing_targets();
+
+        // The leap in cycle numbers is zero unless this epoch recovers from a lost quorum.
         let leap = self.committee.origin().map_or(0, |origin| origin.leap);
         if leap > 0 {
             // FOLD-N8: no new plan may reuse the number of a lost one.

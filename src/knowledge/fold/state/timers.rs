@@ -30,6 +30,7 @@ impl ReplicatedState {
                 Some(is_in) if closed.finality == Finality::Confirmed => {
                     IndicatorReading::Fresh(Interval::point(Quantity::from_u64(is_in.into())))
                 }
+                // The window has no quorum of reports, or the calendar's time zone offsets have run out.
                 Some(_) | None => IndicatorReading::Unknown,
             };
         }
@@ -37,6 +38,7 @@ impl ReplicatedState {
 
     /// Lifts the stops that have ended. Under rules 3, also withdraws the plans that a new calendar forbids.
     pub(super) fn end_stops_and_enforce_freezes(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
+        // Timed stops and calendars came with proposals, in rules 3.
         if !self.genesis.rules.accepts_proposals() {
             return;
         }
@@ -53,6 +55,8 @@ impl ReplicatedState {
                 shards.insert(index / SHARD_TARGETS);
             }
         }
+
+        // The stops that are kept for future and removed targets end too.
         self.operations.stops_of_all.lift_ended(now);
         for (target, key) in self.operations.removed.lift_ended(now) {
             changes.push(FoldChange::Target { target, fact: Box::new(self.stop_ended(key)) });

@@ -47,6 +47,8 @@ impl ReplicatedState {
             && self.operations.check_request(request, parties).is_ok()
     }
 
+    /// Queues a request until replicas confirm it. A duplicate is refused. If the key's queue is full, its
+    /// request with the lowest counter is refused instead.
     pub(super) fn add_waiting_request(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -63,23 +65,27 @@ impl ReplicatedState {
             confirmed_by: BTreeSet::new(),
         };
         let requests = &mut self.waiting.requests;
-        let own = requests.iter().enumerate().filter(|(_, waiting)| waiting.signer == new.signer);
-        if own.clone().any(|(_, waiting)| waiting.digest == new.digest) {
+        let from_same_key = requests.iter().enumerate().filter(|(_, waiting)| waiting.signer == new.signer);
+        if from_same_key.clone().any(|(_, waiting)| waiting.digest == new.digest) {
             return changes.push(new.refuse(OperatorRefusal::Duplicate { took_effect: false }));
         }
-        let is_full = own.clone().count() >= MAX_WAITING_PER_KEY;
-        let highest = own.clone().map(|(_, waiting)| waiting.counter).fold(new.counter, u64::max);
-        // The result is the same as if a later request of this key had been committed first.
-        if is_full && let Some((position, _)) = own.min_by_key(|(_, waiting)| waiting.counter) {
+        let is_full = from_same_key.clone().count() >= MAX_WAITING_PER_KEY;
+        let highest_counter =
+            from_same_key.clone().map(|(_, waiting)| waiting.counter).fold(new.counter, u64::max);
+
+        // Refuse the dropped request as outdated, just as if a later request of this key had been committed
+        // first.
+        if is_full && let Some((position, _)) = from_same_key.min_by_key(|(_, waiting)| waiting.counter) {
             let dropped = requests.remove(position);
             self.operations.discard_request(dropped.signer, dropped.counter, dropped.digest);
-            let why = OperatorRefusal::OldCounter { got: dropped.counter, last: highest };
+            let why = OperatorRefusal::OldCounter { got: dropped.counter, last: highest_counter };
             changes.push(dropped.refuse(why));
         }
         self.waiting.total = new.number;
         requests.push(new);
     }
 
+    /// Counts a replica's confirmation for each waiting request that it had seen before that request expired.
     pub(super) fn apply_confirmation(&mut self, confirmation: &Confirmation, changes: &mut Vec<FoldChange>) {
         let replica = confirmation.replica;
         if !confirmation.is_authentic(&self.committee) {
@@ -101,6 +107,7 @@ impl ReplicatedState {
             request.confirmed_by.len() >= needed || now > Some(request.expires_at)
         };
         for waiting in Vec::from_iter(self.waiting.requests.extract_if(.., is_settled)) {
+            // Only the envelope is stored, so verify it again. Executing an expired request refuses it.
             match self.verify_request(&waiting.envelope) {
                 Ok(request) => self.execute_request(request, changes),
                 Err(why) => changes.push(waiting.refuse(why)),

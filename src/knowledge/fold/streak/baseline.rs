@@ -49,11 +49,15 @@ impl Baseline {
         self.counted = self.counted.plus(failures);
     }
 
+    /// Returns the events between the totals `before` and these.
     pub(super) fn since(self, before: Self) -> GapContents {
-        let continues = |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
-        let failures_continue = continues(before.failures, self.failures);
+        // `streams` is a checksum of the senders' start times, and is zero without senders. A restart changes
+        // it.
+        let has_same_streams =
+            |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
+        let failures_continue = has_same_streams(before.failures, self.failures);
         // A process exports no counter of successes until its first one.
-        let has_same_senders = continues(before.successes, self.successes)
+        let has_same_senders = has_same_streams(before.successes, self.successes)
             || (before.successes.streams == 0 && failures_continue);
         let failures = self.failures.events.saturating_sub(before.failures.events);
         GapContents {

@@ -31,7 +31,7 @@ impl BorshSerialize for TargetTable {
 
 impl TargetTable {
     /// Decodes the targets and validates them against the genesis and the committees of all epochs, newest
-    /// first.
+    /// first. `verified` returns a target's plan that is already verified, if there is one.
     pub(in crate::fold) fn restore<'a, R: io::Read, C: Iterator<Item = &'a Committee>>(
         reader: &mut R,
         genesis: &Genesis,
@@ -52,6 +52,7 @@ impl TargetTable {
         }
         for ((record, envelope), target) in records.iter_mut().zip(envelopes).zip(&genesis.targets) {
             record.newest = match (envelope, verified(&target.id)) {
+                // Skip the costly signature checks for a plan that is already verified.
                 (Some(envelope), Some(plan)) if plan.envelope().to_json() == envelope => Some(plan),
                 (Some(envelope), _) => {
                     // FOLD-N3: a plan keeps the certificate of its own epoch.

@@ -30,48 +30,50 @@ impl TargetTable {
             .is_some_and(|pending| pending.plan == plan)
     }
 
-    /// Starts the evaluation period of the target's newest plan once it is approved (FOLD-G6). `seen` returns
-    /// a policy's newest indicator values, which become the baseline.
+    /// Starts the evaluation period of the target's newest plan once it is approved (FOLD-G6).
+    /// `recent_values` returns a policy's newest indicator values, which become the baseline.
     pub(in crate::fold) fn start_evaluation(
         &mut self,
         index: usize,
         now: UnixMillis,
         genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
+        recent_values: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
         let Some(pending) = self.records.get_mut(index).and_then(|record| record.pending.as_mut()) else {
             return;
         };
         let action = pending.policy(genesis).and_then(|policy| policy.action.as_ref());
         if let Some(action) = action {
+            // The period starts with the approval, but the plan's own deadline still applies.
             pending.by = pending.by.min(now.plus(action.verify_within));
-            pending.baseline = pending.policy.map(seen).unwrap_or_default();
+            pending.baseline = pending.policy.map(recent_values).unwrap_or_default();
         }
     }
 
-    /// Postpones the evaluation of the target's newest plan if it was applied late (FOLD-E10). `seen` returns
-    /// a policy's newest indicator values, which become the baseline if the symptom has grown in the
-    /// meantime.
+    /// Postpones the evaluation of the target's newest plan if it was applied late (FOLD-E10).
+    /// `recent_values` returns a policy's newest indicator values, which become the baseline if the symptom
+    /// has grown in the meantime.
     pub(in crate::fold) fn postpone_evaluation(
         &mut self,
         index: usize,
         now: UnixMillis,
         genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
+        recent_values: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
         let Some(record) = self.records.get_mut(index) else { return };
         let Some((verify_within, _)) = record.newest_plan_limits(genesis) else { return };
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
         // An agent never applies an expired plan, however late its receipt arrives.
         let by = now.min(newest.document().expires_at).plus(verify_within);
+        // A delay of up to one window is normal.
         if by > pending.by.plus(genesis.parameters.window) {
             pending.by = by;
-            let newest = pending.policy.map(seen).unwrap_or_default();
+            let values = pending.policy.map(recent_values).unwrap_or_default();
             if pending
                 .policy(genesis)
-                .is_some_and(|policy| has_worsened(&policy.condition, &pending.baseline, &newest))
+                .is_some_and(|policy| has_worsened(&policy.condition, &pending.baseline, &values))
             {
-                pending.baseline = newest;
+                pending.baseline = values;
             }
         }
     }
@@ -95,6 +97,8 @@ impl TargetTable {
                 (None, _) | (_, None) => false,
             };
             let is_due = record.evaluation_due_at(controls).is_some_and(|due| end >= due);
+            // FOLD-E12: a plan that added workers goes on to wait for a measurement of its gain, for a
+            // limited time.
             if is_due {
                 record.await_gain(end, genesis);
             } else if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
@@ -103,6 +107,7 @@ impl TargetTable {
             if !is_due {
                 continue;
             }
+            // Nothing is pending if the plan now waits for its gain.
             let Some(pending) = record.pending.take() else { continue };
             let plan = if record.newest_plan_is_fallback() {
                 None // FOLD-E9: its policy had no data to act on, so the effect is inconclusive.
@@ -115,10 +120,12 @@ impl TargetTable {
                 Some(effect) => effect,
                 None => PlanEffect::Inconclusive,
             };
-            let is_own =
+            let is_policys_choice =
                 plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
+            // FOLD-S9: a worse result counts towards halting the template, unless the plan added capacity
+            // that is kept.
             if effect == PlanEffect::Worse
-                && is_own
+                && is_policys_choice
                 && genesis.rules.halts_templates()
                 && let Some(policy) = pending.policy(genesis)
                 && !plan.is_some_and(|plan| keeps_added_capacity(plan, policy, genesis.rules))
@@ -142,6 +149,7 @@ impl TargetTable {
         genesis: &Genesis,
     ) -> Option<FoldChange> {
         let record = self.records.get_mut(index)?;
+        // The gain may be measured before the plan is due. The time is unused, because the wait ends at once.
         record.await_gain(UnixMillis::ZERO, genesis);
         self.changing = None;
         record.settle_gain(effect, genesis)
@@ -164,7 +172,7 @@ impl TargetTable {
         Some(build_plan_effect_change(&target.id, &pending, PlanEffect::Inconclusive))
     }
 
-    /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
+    /// Records a policy's shadow-mode plan (FOLD-E7). `baseline` holds the newest values of the policy's
     /// indicator. If the plan replaces an earlier shadow-mode plan, returns the evaluated outcome of the
     /// earlier one.
     pub(in crate::fold) fn record_shadow_plan(
@@ -172,20 +180,21 @@ impl TargetTable {
         index: usize,
         policy: &str,
         advice: &Advice,
-        seen: Vec<IndicatorObservation>,
+        baseline: Vec<IndicatorObservation>,
     ) -> Option<FoldChange> {
         let plan = advice.plan();
         let record = self.records.get_mut(index)?.state.advice.entry(policy.to_owned()).or_default();
-        let standing = PendingAdvice {
+        let pending = PendingAdvice {
             seq: plan.seq,
             digest: Digest::of(&advice.to_bytes()),
             by: plan.verify.by,
             from: plan.preconditions.state,
             to: plan.desired,
             newest_plan: plan.prev,
-            seen,
+            seen: baseline,
         };
-        let superseded = record.standing.replace(standing)?;
+        let superseded = record.standing.replace(pending)?;
+        // The earlier plan was replaced before its deadline, so it cannot be evaluated.
         record.record_outcome(AdviceOutcome::Unknown);
         Some(build_shadow_outcome_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
@@ -203,41 +212,51 @@ impl TargetTable {
             let present = (state.state, state.newest_plan, state.contradiction);
             for (name, record) in &mut state.advice {
                 let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
-                // The outcome is known only if nothing has changed the target since the advice.
+                // The outcome is known only if the target has the same state and newest plan as then, and its
+                // metrics do not contradict that state.
                 let is_untouched = present == (advice.from, advice.newest_plan, None);
-                let regret = match genesis.policy_index(name) {
+                let outcome = match genesis.policy_index(name) {
                     Some(index) if is_untouched => {
                         evaluate_symptom(closed, genesis, index, &advice.seen).into()
                     }
                     Some(_) | None => AdviceOutcome::Unknown,
                 };
-                record.record_outcome(regret);
-                changes.push(build_shadow_outcome_change(name, &target.id, advice, regret));
+                record.record_outcome(outcome);
+                changes.push(build_shadow_outcome_change(name, &target.id, advice, outcome));
             }
         }
         changes
     }
 
     /// Compares the states that agents reported with this window's series, and returns a finding for each
-    /// target whose metrics contradict its reported state (FOLD-D1 to FOLD-D4).
+    /// target whose metrics contradict its reported state (FOLD-D1 to FOLD-D4). `is_partial` returns whether
+    /// too few reports have all of a selector's series.
     pub(in crate::fold) fn check_reported_states(
         &mut self,
         closed: &MergedWindow,
         genesis: &Genesis,
         size: CommitteeSize,
-        is_too_new: impl Fn(&Selector) -> bool,
+        is_partial: impl Fn(&Selector) -> bool,
     ) -> Vec<FoldChange> {
         let series = LazyCell::new(|| SeriesLookup::new(genesis.rules, &closed.series));
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             let Some(claimed) = &mut record.claim else { continue };
             let state = &mut record.state;
-            let before = state.contradiction;
-            let is_reported = !target.seen.is_empty() && !target.seen.iter().any(&is_too_new); // MERGE-12
-            let seen =
-                if is_reported { claim::observed_sum(&target.seen, &series, closed, size) } else { None };
-            state.contradiction =
-                claimed.compare_with_metrics(state.state, before, seen, target, closed, &genesis.parameters);
+            let previous = state.contradiction;
+            // `target.seen` selects the series that measure the target's state. A partial sum proves nothing
+            // (MERGE-12).
+            let is_measured = !target.seen.is_empty() && !target.seen.iter().any(&is_partial);
+            let measured =
+                if is_measured { claim::observed_sum(&target.seen, &series, closed, size) } else { None };
+            state.contradiction = claimed.compare_with_metrics(
+                state.state,
+                previous,
+                measured,
+                target,
+                closed,
+                &genesis.parameters,
+            );
             if let Some(contradiction) = &state.contradiction {
                 let finding = claimed.build_mismatch_finding(contradiction, state.state, target, closed);
                 changes.push(FoldChange::Found { cycle: closed.cycle, finding }); // FOLD-D4

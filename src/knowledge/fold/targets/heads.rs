@@ -47,9 +47,16 @@ impl TargetTable {
             // Fail safe: a target without controls is on hold.
             mode: operations.target(index).map_or(Mode::Hold, TargetControls::mode),
         });
-        let digest = || build_roster(shard, genesis, operations).digest();
-        let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
-        let has_roster = genesis.rules.heads_carry_rosters(); // FOLD-H4
+        let compute_roster_digest = || build_roster(shard, genesis, operations).digest();
+        let roster_digest = || {
+            self.rosters
+                .get(shard)
+                .map_or_else(compute_roster_digest, |cached| *cached.get_or_init(compute_roster_digest))
+        };
+
+        // FOLD-H4: since rules 3, a head also covers its shard's roster: the targets' owners, agent keys and
+        // labels.
+        let has_roster = genesis.rules.heads_carry_rosters();
         Some(Head {
             v: 1,
             cluster: committee.cluster(),
@@ -60,7 +67,7 @@ impl TargetTable {
             targets: targets.collect(),
             log_size: self.log.size(),
             log_root: self.log.root(),
-            roster: has_roster.then(roster),
+            roster: has_roster.then(roster_digest),
             stale_after: has_roster.then_some(genesis.parameters.stale_after),
         })
     }

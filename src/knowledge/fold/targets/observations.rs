@@ -57,6 +57,7 @@ impl TargetTable {
             .try_for_each(|known| known.serialize(writer))
     }
 
+    /// Decodes the origin of each target's state, as encoded by [`Self::write_provenance`].
     pub(in crate::fold) fn read_provenance<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
         for record in &mut self.records {
             let provenance = Provenance::deserialize_reader(reader)?;
@@ -97,7 +98,7 @@ impl TargetTable {
     }
 
     /// Applies an agent's observation of one target's state. `report` is the digest of the agent's report
-    /// that contains the observation (FOLD-S2).
+    /// that contains the observation (FOLD-S2). Returns `None` if the observation adds nothing new.
     pub(in crate::fold) fn observe(
         &mut self,
         index: usize,
@@ -111,22 +112,26 @@ impl TargetTable {
             return None;
         }
         let before = record.state.state;
-        let (fact, setback_for) = record.track_observation(
+        let (update, undone_policy) = record.track_observation(
             observation,
             ObservationTime::new(now, observation.at, genesis),
             genesis,
         );
         if record.state.state != before {
-            record.claim = Some(AgentReportedState::new(observation.seq, report)); // FOLD-D2
+            // FOLD-D2: from now on, the metrics are compared with the newly reported state.
+            record.claim = Some(AgentReportedState::new(observation.seq, report));
         }
-        if let Some(policy) = setback_for {
+
+        // FOLD-S9: a plan that was undone by hand counts towards halting its template.
+        if let Some(policy) = undone_policy {
             self.setbacks.record_failure(&policy, &target.id, now, genesis);
         }
-        Some(build_target_update(&target.id, fact))
+        Some(build_target_update(&target.id, update))
     }
 
     /// Treats a receipt as an observation (FOLD-S2). Call it before [`Self::log_receipt`], and only for a
-    /// receipt with the newest counter of its key.
+    /// receipt with the newest counter of its key. Returns the manual change that the receipt reveals, if
+    /// any.
     pub(in crate::fold) fn observe_receipt(
         &mut self,
         index: usize,
@@ -134,9 +139,11 @@ impl TargetTable {
         genesis: &Genesis,
         now: UnixMillis,
     ) -> Option<FoldChange> {
+        // A receipt for an older plan than the last reported one describes a past state.
         let record = self.records.get_mut(index).filter(|record| receipt.seq >= record.reported)?;
         let ManualChange { fact, setback_for } =
             record.track_receipt(receipt, ObservationTime::new(now, receipt.at, genesis), genesis)?;
+        // FOLD-S9: a plan that was undone by hand counts towards halting its template.
         if let Some(policy) = setback_for {
             self.setbacks.record_failure(&policy, &receipt.target, now, genesis);
         }
@@ -151,6 +158,7 @@ impl TargetTable {
         operations: &OperatorState,
         now: UnixMillis,
     ) -> Vec<(usize, FoldChange)> {
+        // Only the configured limits are needed here, not the targets that are changing.
         let limits = LazyCell::new(|| ChangingTargets::new(genesis, []));
         let mut withdrawn = Vec::new();
         for (index, target) in genesis.present_targets() {
@@ -173,7 +181,7 @@ impl TargetTable {
 
     /// Halts the templates whose plans failed or were undone on too many targets (FOLD-S9).
     pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<FoldChange> {
-        let changed = |template: &Template, pattern: Option<&str>| {
+        let count_changed_targets = |template: &Template, pattern: Option<&str>| {
             let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
             let has_changed = |(policy, index): &(&Policy, &usize)| {
                 let mut plans = self.records[**index].state.recent_plans.iter();
@@ -186,7 +194,7 @@ impl TargetTable {
                 .filter(|(_, index)| genesis.targets[**index].pattern() == pattern)
                 .count()
         };
-        let halted = self.setbacks.halt_failing_templates(now, genesis, changed).into_iter();
+        let halted = self.setbacks.halt_failing_templates(now, genesis, count_changed_targets).into_iter();
         halted
             .map(|(template, target)| build_target_update(&target, TargetUpdate::HaltedTemplate(template)))
             .collect()
@@ -219,7 +227,7 @@ impl TargetTable {
 
     /// Returns the conditions that restrict planning: manual changes and backoffs of individual targets,
     /// halted policy templates, and policies whose triggering events were already handled.
-    pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &SlidingCounts) -> PlanningBlockers {
+    pub(in crate::fold) fn restraints(&self, genesis: &Genesis, counts: &SlidingCounts) -> PlanningBlockers {
         if !genesis.rules.observes_targets() {
             return PlanningBlockers::default();
         }
@@ -227,11 +235,13 @@ impl TargetTable {
             let restraints = self.records.get(index)?.restraints();
             (restraints != TargetBlockers::default()).then(|| (target.id.clone(), restraints))
         });
+        // FOLD-S6: events count as handled up to the policy's last applied plan or the last manual change.
         let answered_until = |policy: &Policy| {
             let tracking =
                 &self.records.get(genesis.target_index(&policy.action.as_ref()?.target)?)?.tracking;
             tracking.answered.get(&policy.name).copied().max(tracking.restraints.changed_by_hand)
         };
+        // The empty fields are filled in later.
         PlanningBlockers {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),
@@ -239,7 +249,7 @@ impl TargetTable {
             floors: BTreeMap::new(),
             pauses: BTreeMap::new(),
             minimums: BTreeMap::new(),
-            answered: spans.policies_with_handled_events(genesis, answered_until).collect(),
+            answered: counts.policies_with_handled_events(genesis, answered_until).collect(),
         }
     }
 }

@@ -60,7 +60,7 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
         let changing = self.changing_targets(genesis, operations, now);
-        let too_many = match origin.authoring_policy(genesis) {
+        let exceeded_limit = match origin.authoring_policy(genesis) {
             Some(policy) => changing.exceeded_concurrency_limit(genesis, policy, index),
             None => changing.exceeded_cluster_limit(genesis, index),
         };
@@ -70,19 +70,25 @@ impl TargetTable {
         if digest == record.state.newest_plan {
             return Err(PlanRefusal::Duplicate); // FOLD-P2
         }
+
+        // The plan must have been derived from the target's newest plan.
         if plan.prev != record.state.newest_plan || plan.seq <= record.state.newest_seq {
             return Err(PlanRefusal::Superseded); // FOLD-P2
         }
         if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
             return Err(PlanRefusal::Late); // FOLD-P3
         }
+
+        // Rollbacks and notifications must not wait for other targets.
         let is_exempt =
             plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. });
-        if too_many.is_some() && !is_exempt {
+        if exceeded_limit.is_some() && !is_exempt {
             return Err(PlanRefusal::TooManyChanging); // FOLD-P6
         }
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
         record.track_plan(now);
+
+        // FOLD-E1: the previous plan's effect can no longer be told apart from this plan's.
         let superseded = record.pending.take().map(|pending| {
             record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
             build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
@@ -116,9 +122,11 @@ impl TargetTable {
             applied: false,
         });
         if let DesiredState::Told { .. } = plan.desired {
-            // FOLD-A5: the receipt stores the start of the symptom in this track record.
+            // FOLD-A5: create the track record in which the receipt will store what was notified.
             record.state.records.entry(origin.name).or_default();
         }
+
+        // No hourly budget is larger, so older entries cannot matter.
         let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
         record.state.recent_plans.drain(..surplus);
         Ok(superseded)

@@ -62,15 +62,17 @@ impl TargetTable {
         index: usize,
         receipt: &Receipt,
         body: Digest,
-        turn: ReceiptOrder,
+        order: ReceiptOrder,
     ) -> bool {
         let Some(record) = self.records.get_mut(index) else { return false };
         push_bounded(&mut record.receipt_digests, body, MAX_RECEIPT_DIGESTS);
-        match turn {
+        match order {
             ReceiptOrder::Newest => {}
             // A newer receipt has already reported the target's state and the plan's outcome.
             ReceiptOrder::Late => return false,
         }
+
+        // FOLD-A4: a receipt for an older plan than the last reported one describes a past state.
         if receipt.seq >= record.reported {
             record.reported = receipt.seq;
             record.claim = match record.claim {
@@ -85,6 +87,8 @@ impl TargetTable {
             };
             record.state.state = receipt.after; // FOLD-A4
         }
+
+        // FOLD-A5: remember which occurrence of the symptom was notified, so that it is not notified again.
         if let DesiredState::Told { policy, since } = receipt.after
             && let Some((_, record)) =
                 record.state.records.iter_mut().find(|(name, _)| notification_name(name) == Some(policy))
@@ -97,6 +101,8 @@ impl TargetTable {
         {
             plan.applied = true; // FOLD-P5
         }
+
+        // Update the plan's pending evaluation, if it has one.
         let Some(pending) = record.pending.as_mut().filter(|pending| pending.plan == receipt.plan) else {
             return false;
         };

@@ -32,6 +32,8 @@ impl CountedReports<'_> {
         self.merge_filtered_reading(indicator, None, query)
     }
 
+    /// Merges an indicator across the reports, using only the series that `filter` allows. A flag is set only
+    /// if f + 1 reports agree on it, so that an honest one does.
     pub(crate) fn merge_filtered_reading(
         &self,
         indicator: &Indicator,
@@ -40,7 +42,7 @@ impl CountedReports<'_> {
     ) -> MergedIndicator {
         let selector = &indicator.selector;
         let mut readings = Vec::with_capacity(self.counted);
-        let mut silent = 0;
+        let mut without_samples = 0;
         for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
             if self.is_usable_for_selector(group, selector) {
                 let reading = match filter {
@@ -48,26 +50,27 @@ impl CountedReports<'_> {
                     None => indexed.read(indicator, query),
                 };
                 if reading.value.is_none() && reading.is_complete {
-                    silent += group.reports;
+                    without_samples += group.reports;
                 }
                 readings.push((reading, group.reports));
             }
         }
-        let each = || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
-        let valued = || each().filter(|reading| reading.value.is_some());
+        let all_readings =
+            || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
+        let with_value = || all_readings().filter(|reading| reading.value.is_some());
         // MERGE-19: a restarted replica lacks the delta counters that have not risen since, so they count as zero.
-        let is_counted = indicator.statistic == Statistic::Increase
+        let treats_missing_as_zero = indicator.statistic == Statistic::Increase
             && !query.needs_sample
-            && valued().count() >= self.size.weak_quorum();
-        let zeros = if is_counted { std::mem::take(&mut silent) } else { 0 };
+            && with_value().count() >= self.size.weak_quorum();
+        let zeros = if treats_missing_as_zero { std::mem::take(&mut without_samples) } else { 0 };
         let merge = |value: &dyn Fn(&ReportReading) -> Option<Interval>| {
             let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zeros);
-            self.merge(&mut valued().filter_map(value).chain(zeros).collect::<Vec<_>>(), silent)
+            self.merge(&mut with_value().filter_map(value).chain(zeros).collect::<Vec<_>>(), without_samples)
         };
         // MERGE-20: the increases up to each age are merged, so a faulty replica cannot make one look recent.
         let ages: BTreeSet<IncreaseAge> =
-            valued().flat_map(|reading| reading.increases.keys().copied()).collect();
-        let mut younger = Quantity::ZERO;
+            with_value().flat_map(|reading| reading.increases.keys().copied()).collect();
+        let mut sum_of_younger = Quantity::ZERO;
         let mut increases = Vec::new();
         for age in ages {
             let up_to_age = |reading: &ReportReading| {
@@ -75,26 +78,32 @@ impl CountedReports<'_> {
                 Some(Interval::point(parts.fold(Quantity::ZERO, Quantity::plus)))
             };
             if let MergeOutcome::Value(Interval { low, .. }) = merge(&up_to_age)
-                && low > younger
+                && low > sum_of_younger
             {
-                increases.push((age, low.minus(younger)));
-                younger = low;
+                increases.push((age, low.minus(sum_of_younger)));
+                sum_of_younger = low;
             }
         }
-        // MERGE-18: the interval is the longest that f + 1 reports reach, if 2f + 1 state one.
-        let intervals = each().filter_map(|reading| reading.interval);
+
+        // MERGE-18: use the longest export interval that f + 1 reports reach, so that faulty replicas cannot
+        // inflate it. An interval of zero is unknown, and 2f + 1 reports must state a known one.
+        let intervals = all_readings().filter_map(|reading| reading.interval);
         let has_series = intervals.clone().count() >= self.size.weak_quorum();
-        let mut known: Vec<Millis> = intervals.filter(|interval| *interval > Millis::ZERO).collect();
-        known.sort_unstable_by(|one, other| other.cmp(one));
-        let interval =
-            if has_enough_reports(self.size, known.len()) { known.get(self.size.max_faults()) } else { None };
+        let mut known_intervals: Vec<Millis> =
+            intervals.filter(|interval| *interval > Millis::ZERO).collect();
+        known_intervals.sort_unstable_by(|one, other| other.cmp(one));
+        let interval = if has_enough_reports(self.size, known_intervals.len()) {
+            known_intervals.get(self.size.max_faults())
+        } else {
+            None
+        };
         MergedIndicator {
             outcome: merge(&|reading| reading.value),
-            is_sampled: valued().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
-            is_level: valued().filter(|reading| reading.is_level).count() >= self.size.weak_quorum(),
+            is_sampled: with_value().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
+            is_level: with_value().filter(|reading| reading.is_level).count() >= self.size.weak_quorum(),
             interval: has_series.then(|| interval.copied().unwrap_or(Millis::ZERO)),
             increases,
-            continuity: self.merge_continuity(&each().map(|reading| reading.continuity)),
+            continuity: self.merge_continuity(&all_readings().map(|reading| reading.continuity)),
         }
     }
 
