@@ -53,6 +53,8 @@ pub(crate) struct UpstreamAccess<'a> {
 }
 
 impl<'a> DatasetAccess<'a> {
+    /// Merges a run's mentions of one data set, and its SQL, into one access. Returns `None` if the run was
+    /// never seen running.
     fn from_mentions(
         runs: &Runs,
         run: &'a LineageRun,
@@ -63,28 +65,31 @@ impl<'a> DatasetAccess<'a> {
             mentions.iter().partition(|mention| mention.write.is_some());
 
         let rows = |side: &[&DatasetMention]| mentioned_rows(side, runs.uses_rules_3());
-        let declared = outputs.iter().filter_map(|output| output.write).max();
+        let declared_write = outputs.iter().filter_map(|output| output.write).max();
         let mut names = mentions.iter().flat_map(|mention| mention.symlinks.iter().chain([&mention.dataset]));
         let by_sql =
             script.and_then(|script| names.find_map(|dataset| script.effect_on_table(&dataset.name)));
+        // SQL is more precise than the event, unless it misses a write that the event declares.
         let mut effect = match by_sql {
-            Some(effect) if effect.write.is_some() || declared.is_none() => effect.clone(),
+            Some(effect) if effect.write.is_some() || declared_write.is_none() => effect.clone(),
             Some(_) | None => TableEffect {
                 read: (!inputs.is_empty()).then(RowSet::default),
-                write: declared.map(|how| (how, RowSet::default())),
+                write: declared_write.map(|how| (how, RowSet::default())),
                 ..TableEffect::default()
             },
         };
         effect.read = effect.read.map(|read| read.intersection(rows(&inputs)));
         effect.write = effect.write.map(|(how, written)| (how, written.intersection(rows(&outputs))));
+
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
+        // A written version counts only once the run has completed.
         let written = outputs
             .iter()
             .filter_map(|mention| mention.version.as_ref())
             .find(|(at, _)| *at == RunPhase::Complete);
-        let is_unknown = matches!(effect.write, Some((WriteKind::Unknown, _)));
+        let is_write_unknown = matches!(effect.write, Some((WriteKind::Unknown, _)));
         Some(Self {
-            awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
+            awaits_sql: is_write_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
             from: run.first_observed_at()?,
@@ -111,9 +116,11 @@ impl<'a> DatasetAccess<'a> {
         let (how, rows) = later.effect.write.clone()?;
         let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };
         match (self.write_kind(), how) {
+            // This access only reads, and the later one writes over what it read.
             (None, WriteKind::Change | WriteKind::Replace) => {
                 together = TableEffect { read: together.read, is_locked: false, ..later.effect.clone() }
             }
+            // The later access refills the rows that this one deletes.
             (Some(WriteKind::Delete), WriteKind::Append | WriteKind::Unknown) => {
                 together.add_write(WriteKind::Append, rows);
             }
@@ -125,8 +132,8 @@ impl<'a> DatasetAccess<'a> {
 
 /// Returns the rows that a run's inputs, or its outputs, name in one data set.
 fn mentioned_rows(mentions: &[&DatasetMention], uses_rules_3: bool) -> RowSet {
-    // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
-    // different rows.
+    // Often only one of a run's events names partitions, so mentions without any are ignored. From rules 3
+    // on, a spelling can itself select a partition, so this is decided for each spelling.
     let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
     for mention in mentions {
         let named = by_spelling.entry(uses_rules_3.then_some(mention.spelling)).or_default();
@@ -144,25 +151,28 @@ pub(crate) fn accesses_by_dataset<'a>(
     order: &RunOrder<'_>,
     flaws: &mut Flaws,
 ) -> BTreeMap<&'a Dataset, Vec<DatasetAccess<'a>>> {
+    // From rules 3 on, links between names are transitive and outlast the runs that reported them.
     let links = if runs.uses_rules_3() { runs.representative_names() } else { symlink_targets(runs) };
     let scripts = statements::sql_effects_by_parent(runs);
     let mut all: BTreeMap<&Dataset, Vec<DatasetAccess<'_>>> = BTreeMap::new();
     let mut spellings: BTreeMap<&Dataset, BTreeSet<NameHash>> = BTreeMap::new();
     for run in runs.valid_runs() {
-        let mut own: BTreeMap<&Dataset, Vec<&DatasetMention>> = BTreeMap::new();
+        let mut mentions_by_dataset: BTreeMap<&Dataset, Vec<&DatasetMention>> = BTreeMap::new();
         for mention in &run.facts.mentions {
             let dataset = links.get(&mention.dataset).copied().unwrap_or(&mention.dataset);
-            own.entry(dataset).or_default().push(mention);
+            mentions_by_dataset.entry(dataset).or_default().push(mention);
             spellings.entry(dataset).or_default().insert(mention.spelling);
         }
+        // dbt reports a model's SQL in child runs.
         let script = run.facts.script.as_ref().or_else(|| scripts.get(&run.name.key));
-        for (dataset, mentions) in own {
+        for (dataset, mentions) in mentions_by_dataset {
             all.entry(dataset)
                 .or_default()
                 .extend(DatasetAccess::from_mentions(runs, run, script, &mentions));
         }
     }
     record_naming_problems(&spellings, runs.uses_rules_3(), flaws);
+
     for accesses in all.values_mut() {
         // A task and its Spark job name the same output. The job's information is more precise, so the task's
         // access is dropped.
@@ -173,9 +183,11 @@ pub(crate) fn accesses_by_dataset<'a>(
         });
         accesses.sort_by_key(|access| access.from);
         if runs.uses_rules_3() {
+            // Spark reports some statements as two runs, which would appear to race with each other.
             statements::remove_nested_spark_accesses(accesses);
         }
         link_upstream_accesses(accesses, order);
+        // Linking can move the start of an access back to that of its upstream task.
         accesses.sort_by_key(DatasetAccess::earliest_start);
     }
     all
@@ -200,12 +212,13 @@ fn record_naming_problems<'a>(
     uses_rules_3: bool,
     flaws: &mut Flaws,
 ) {
-    let key = |dataset: &Dataset, name: &str| {
+    // Names resemble each other if they differ only in case or, from rules 3 on, in the server's port.
+    let loose_key = |dataset: &Dataset, name: &str| {
         let server = if uses_rules_3 { names::strip_port(&dataset.namespace) } else { &dataset.namespace };
         (server.to_owned(), name.to_lowercase())
     };
-    let folded: BTreeMap<_, _> =
-        spellings.keys().map(|dataset| (key(dataset, &dataset.name), *dataset)).collect();
+    let by_loose_key: BTreeMap<_, _> =
+        spellings.keys().map(|dataset| (loose_key(dataset, &dataset.name), *dataset)).collect();
     for (dataset, spellings) in spellings {
         if spellings.len() > 1 {
             flaws.record(Flaw::TwoSpellings, dataset);
@@ -213,8 +226,10 @@ fn record_naming_problems<'a>(
         // Try the full name, then the name without its database, then without its schema.
         let without_qualifier = |name: &&'a str| name.split_once('.').map(|(_, rest)| rest);
         let mut shorter = std::iter::successors(Some(dataset.name.as_str()), without_qualifier).take(3);
-        let find_other = |name: &str| folded.get(&key(dataset, name)).filter(|other| *other != dataset);
+        let find_other =
+            |name: &str| by_loose_key.get(&loose_key(dataset, name)).filter(|other| *other != dataset);
         let mut similar = shorter.find_map(find_other);
+        // From rules 3 on, a path also resembles each directory that contains it.
         if similar.is_none() && uses_rules_3 {
             similar = names::parent_directories(dataset).find_map(find_other);
         }
@@ -238,6 +253,7 @@ fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'
         });
         earlier.push(index);
         if let Some((first, opening)) = opening {
+            // The only upstream write that combines with a later one is a delete.
             accesses[first].is_refilled = opening.own.write.is_some();
             accesses[index].opening = Some(opening);
         }

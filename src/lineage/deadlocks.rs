@@ -59,14 +59,16 @@ pub(crate) fn find_deadlocks_in_pools(snapshot: &LineageEvent, sensors: &[&Linea
     for pool in pools {
         let mut stuck_in_pool: Vec<usize> =
             stuck.iter().copied().filter(|task| nodes[*task].pool.name == pool.name).collect();
-        // Tasks that a sensor waits for come first. The others are only blocked behind them.
+        // Order the tasks by how well they explain the deadlock: first those that wait for a slot, and among
+        // them those that a sensor waits for. The others are only blocked behind them.
         stuck_in_pool.sort_by_cached_key(|task| {
             let is_sensor = nodes[*task].sensor.is_some();
             let is_awaited = stuck.iter().any(|waiter| nodes[*waiter].waits_for.contains(task));
             (is_sensor, !is_awaited)
         });
         let Some(first) = stuck_in_pool.first() else { continue };
-        // Sensors that wait for each other are stuck with any number of slots.
+        // If only sensors are stuck in this pool while a task waits for a slot elsewhere, that other pool is
+        // reported. Without such a task, the sensors wait for each other.
         if nodes[*first].sensor.is_some() && stuck.iter().any(|task| nodes[*task].sensor.is_none()) {
             continue;
         }
@@ -75,6 +77,8 @@ pub(crate) fn find_deadlocks_in_pools(snapshot: &LineageEvent, sensors: &[&Linea
     hazards
 }
 
+/// Builds the wait-for graph. Its nodes are the running sensors and the tasks that wait for a slot. Other
+/// running tasks are left out, because they finish without waiting.
 fn build_wait_graph<'a>(
     snapshot: &LineageEvent,
     pools: &'a [PoolSnapshot],
@@ -84,27 +88,29 @@ fn build_wait_graph<'a>(
         run.start_time().is_some_and(|start| start <= snapshot.timestamp())
             && run.end_time_and_outcome().is_none_or(|(end, _)| end > snapshot.timestamp())
     };
-    let running =
+    let running_sensors =
         sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == snapshot.run.namespace);
-    let running: BTreeMap<&str, &LineageRun> = running.map(|run| (run.name.job.as_str(), run)).collect();
+    let running_sensors: BTreeMap<&str, &LineageRun> =
+        running_sensors.map(|run| (run.name.job.as_str(), run)).collect();
     let mut nodes = Vec::new();
     for pool in pools {
         let node = |claim, sensor| WaitNode { pool, claim, sensor, waits_for: BTreeSet::new() };
-        let first = nodes.len();
+        let first_holder = nodes.len();
         for claim in &pool.running {
-            if let Some(sensor) = running.get(claim.job.as_str()) {
+            if let Some(sensor) = running_sensors.get(claim.job.as_str()) {
                 nodes.push(node(claim, Some(*sensor)));
             }
         }
-        let holders = first..nodes.len();
+        let holders = first_holder..nodes.len();
         // A task that needs more slots than the pool has is not waiting for another task.
         let fitting = pool.waiting.iter().filter(|claim| claim.slots <= pool.slots);
         nodes.extend(
             fitting.map(|claim| WaitNode { waits_for: holders.clone().collect(), ..node(claim, None) }),
         );
     }
+
     // For each job that a sensor waits for, find the nodes that must finish before that job can.
-    let awaited = running.values().flat_map(|sensor| awaited_jobs(sensor));
+    let awaited = running_sensors.values().flat_map(|sensor| awaited_jobs(sensor));
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
         awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
     for (index, WaitNode { claim, .. }) in nodes.iter().enumerate() {
@@ -147,6 +153,7 @@ fn find_stuck_tasks(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
     stuck
 }
 
+/// Describes a deadlock by following the wait-for graph from the stuck task `first`.
 fn build_hazard(
     snapshot: &LineageEvent,
     nodes: &[WaitNode<'_>],
@@ -204,7 +211,8 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
     }
     let ends: BTreeSet<(NameHash, UnixMillis)> =
         runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end_time()?))).collect();
-    let hazard = |task: &LineageRun| {
+    // A task was deadlocked if it had long been ready, and started just after its sensors failed.
+    let infer_hazard = |task: &LineageRun| {
         let start = task.start_time()?;
         let workflow = runs.parent(task)?;
         let key = workflow.name.key;
@@ -218,6 +226,7 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
         let recent_failures = |job| {
             failed_sensors.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start))
         };
+        // The sensor held a slot of the task's pool for longer than clock skew could explain.
         let was_blocking = |sensor: &&LineageRun| {
             sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
                 && sensor.facts.pool == task.facts.pool
@@ -232,7 +241,7 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
         }
         build_inferred_hazard(task, &sensors, ready, start)
     };
-    runs.valid_runs().filter_map(hazard).collect()
+    runs.valid_runs().filter_map(infer_hazard).collect()
 }
 
 /// Describes a task that was ready at `ready`, but started only at `start`, when `sensors` had failed.

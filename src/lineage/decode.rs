@@ -114,6 +114,7 @@ pub fn decode_with_version(
             |cause| Rejection { cause, placeholder: build_placeholder(fields, version).map(Box::new) };
         let was_exhausted = decoder.sql_left == 0;
         let event = decoder.decode_event(fields);
+
         let has_sql = |event: &LineageEvent| {
             let EventContent::Run(_, facts) = &event.content else { return false };
             facts.script.is_some()
@@ -130,18 +131,21 @@ pub fn decode_with_version(
     })
 }
 
+/// Applies `decode` to each event in the body. Fails once the results, as measured by `size_of`, exceed the
+/// size limit.
 fn decode_each_event<T>(
     body: &[u8],
     mut decode: impl FnMut(EventFields<'_>) -> T,
-    bytes: impl Fn(&T) -> usize,
+    size_of: impl Fn(&T) -> usize,
 ) -> Result<Vec<T>, BadBody> {
+    // The body may start with a byte order mark.
     let text = std::str::from_utf8(body).map_err(|_| BadBody::NotText)?.trim_start_matches('\u{feff}');
     let json = Json::parse(text).map_err(|error| BadBody::NotJson(error.line(), error.column()))?;
     let events =
         if json.is_list() { json.list_items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
     let mut bytes_left = MAX_DECODED_BYTES.max(body.len());
     let within_limit = |event: T| {
-        bytes_left = bytes_left.checked_sub(bytes(&event)).ok_or(BadBody::TooMany)?;
+        bytes_left = bytes_left.checked_sub(size_of(&event)).ok_or(BadBody::TooMany)?;
         Ok(event)
     };
     events.into_iter().map(|json| decode(EventFields::from_json(json))).map(within_limit).collect()
@@ -162,6 +166,7 @@ struct EventFields<'a> {
 }
 
 impl<'a> EventFields<'a> {
+    /// Extracts the members of an event, which a recording may wrap as `{"received": ..., "event": ...}`.
     fn from_json(json: Json<'a>) -> Self {
         const FIELD_NAMES: [&str; 10] = [
             "event",
@@ -182,15 +187,18 @@ impl<'a> EventFields<'a> {
     }
 }
 
-/// Builds a placeholder for a rejected event, from the valid parts of its run and data sets.
+/// Builds a placeholder for a rejected event, from the valid parts of its run and data sets. Returns `None`
+/// if it names neither, or under rules 2, which have no placeholders.
 fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
     if version < RulesVersion::Three || (!fields.run.is_object() && kind.is_empty()) {
         return None;
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
+
     let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| decode_name(json, "").ok());
-    let mut named = BTreeMap::new();
+    // If the event names too many data sets to list, all data sets become unknown.
+    let mut by_dataset = BTreeMap::new();
     for (side, write) in [(fields.inputs, None), (fields.outputs, Some(WriteKind::Unknown))] {
         let Some(items) = side.list_items(MAX_EVENTS) else {
             return Some(LineageEvent::unreadable_request_placeholder());
@@ -198,29 +206,34 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
         let valid = items
             .into_iter()
             .filter_map(|json| decode_dataset_mentions(json, write, RunPhase::Running, version).ok());
-        named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
+        by_dataset.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
-    if named.len() > 2 * MAX_LIST_LENGTH {
+    if by_dataset.len() > 2 * MAX_LIST_LENGTH {
         return Some(LineageEvent::unreadable_request_placeholder());
     }
-    let mut mentions = Vec::from_iter(named.into_values());
-    let subject =
+    let mut mentions = Vec::from_iter(by_dataset.into_values());
+
+    let mention_of =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
     let pools = facets.field("quorate_pools").field("pools").list_items(MAX_LIST_LENGTH).unwrap_or_default();
+    // Without a run ID, or for a pool snapshot, the placeholder keeps only the affected names.
     let run_id = if pools.is_empty() { decode_name(id, "").ok() } else { None };
     let Some(id) = run_id else {
         mentions.extend(
-            pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
+            pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(mention_of),
         );
         return (!mentions.is_empty()).then(|| LineageEvent::placeholder_for_datasets(mentions));
     };
+
     let unknown = RunName::unknown_run();
     let namespace = namespace.unwrap_or(unknown.namespace);
     let job = job.unwrap_or(unknown.job);
+    // The placeholder needs to show only whether the run has ended.
     let phase =
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
     let facts = RunMetadata { mentions, script, ..decode_task_graph_facets(facets).unwrap_or_default() };
+    // An event that names a resource was a program's lock or access event.
     let content = match decode_name(fields.resource, "") {
         Ok(resource) => EventContent::Step(StepOperation::Read, resource),
         Err(_) => placeholder_content(phase, facts),
@@ -249,6 +262,7 @@ struct Decoder {
 }
 
 impl Decoder {
+    /// Decodes one event. Returns `None` if it describes only a job or a data set, and no run.
     fn decode_event(&mut self, fields: EventFields<'_>) -> Result<Option<LineageEvent>, BadEvent> {
         let EventFields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
         let nanos = time.text().and_then(|time| parse_timestamp_nanos(&time)).ok_or(BadEvent::Time)?;
@@ -261,22 +275,23 @@ impl Decoder {
         let id = decode_name(id, "a run.runId")?;
         let namespace = decode_name(namespace, "a job.namespace")?;
         let job = decode_name(job, "a job.name")?;
+
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let access_fields = AccessFields { run_facets, sql, job_type, inputs, outputs };
         let step = |operation| Ok(EventContent::Step(operation, decode_name(resource, "a resource")?));
-        let mut phase = |phase| {
+        let mut run_event = |phase| {
             let mut facts = decode_task_graph_facets(run_facets)?;
             (facts.mentions, facts.script) = self.decode_accesses(phase, access_fields)?;
             Ok(EventContent::Run(phase, Box::new(facts)))
         };
         let content = match kind.as_str() {
-            "START" => phase(RunPhase::Start),
-            "RUNNING" => phase(RunPhase::Running),
-            "COMPLETE" => phase(RunPhase::Complete),
-            "FAIL" | "ABORT" => phase(RunPhase::Fail),
+            "START" => run_event(RunPhase::Start),
+            "RUNNING" => run_event(RunPhase::Running),
+            "COMPLETE" => run_event(RunPhase::Complete),
+            "FAIL" | "ABORT" => run_event(RunPhase::Fail),
             "OTHER" | "" => match run_facets.field("quorate_pools") {
                 facet if facet.is_object() => decode_pools(facet.field("pools")).map(EventContent::Pools),
-                _ => phase(RunPhase::Other),
+                _ => run_event(RunPhase::Other),
             },
             "ACQUIRE" => step(StepOperation::Acquire),
             "RELEASE" => step(StepOperation::Release),
@@ -284,7 +299,10 @@ impl Decoder {
             "WRITE" => step(StepOperation::Write),
             _ => Err(BadEvent::Type),
         }?;
+
         let at = nanos / NANOS_PER_MILLI;
+        // Only a recording has arrival times. From rules 3 on, an old event may be merely late, so it is kept
+        // apart from those with a wrong clock.
         let exclusion = match received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
             received if received.abs_diff(at) <= MAX_DELIVERY_DELAY.as_millis() => ExclusionReason::None,
             received if received > at && self.version >= RulesVersion::Three => ExclusionReason::Late,
@@ -300,6 +318,7 @@ impl Decoder {
         }))
     }
 
+    /// Returns the event's outputs and inputs, and the effects of its SQL if it has any.
     fn decode_accesses(
         &mut self,
         phase: RunPhase,
@@ -307,6 +326,7 @@ impl Decoder {
     ) -> Result<(Vec<DatasetMention>, Option<SqlEffects>), BadEvent> {
         let AccessFields { run_facets, sql, job_type, inputs, outputs } = fields;
         let version = self.version;
+        // A streaming job only appends. For any other job, the kind of write comes from facets or SQL.
         let write = if job_type.field("processingType").uppercase_text() == "STREAMING" {
             WriteKind::Append
         } else {
@@ -322,10 +342,12 @@ impl Decoder {
             .filter(|(json, _)| json.is_object())
             .map(|(json, write)| decode_dataset_mentions(json, write, phase, version));
         let mentions = mentions.collect::<Result<Vec<_>, _>>()?.concat();
+
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
             let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
-            // Other databases commit some statements regardless of the connection's autocommit setting.
+            // Without autocommit, Postgres runs the whole script in one transaction. Other databases commit
+            // some statements regardless of that setting.
             if scheme == Some("postgres")
                 && run_facets.field("airflow").field("task").field("autocommit").is_false()
             {
@@ -361,12 +383,15 @@ fn decode_list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, 
     json.list_items(MAX_LIST_LENGTH).ok_or(BadEvent::List(what))
 }
 
+/// Decodes a run's place in the task graph: its parent, the runs before and after it, and its Airflow task
+/// and pool.
 fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     let [parent, old_parent, dependencies, airflow] =
         facets.fields(["parent", "parentRun", "jobDependencies", "airflow"]);
     let run_of =
         |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::hash_case_sensitive(&id));
     let ordered_runs = |json| -> Result<Vec<NameHash>, BadEvent> {
+        // Only a finish-to-start dependency, the default, keeps two runs from overlapping.
         let is_finish_to_start = |dependency: &Json<'_>| {
             ["", "FINISH_TO_START"]
                 .contains(&dependency.field("sequence_trigger_rule").uppercase_text().as_str())
@@ -398,6 +423,7 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     ]);
     let [attempt, map_index, own_pool] = instance.fields(["try_number", "map_index", "pool"]);
     facts.pool = decode_name(own_pool, "a pool").or_else(|_| decode_name(pool, "a pool")).ok();
+    // A sensor waits for the tasks or the task group that it names, or else for the whole workflow.
     let awaits = decode_name(dag, "a workflow").map(|dag| {
         let tasks = [external_tasks, external_task, external_group]
             .into_iter()
@@ -452,16 +478,19 @@ fn decode_dataset_mentions(
     phase: RunPhase,
     rules: RulesVersion,
 ) -> Result<Vec<DatasetMention>, BadEvent> {
-    let (own, condition) =
+    let (side_facets_key, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
-    let [namespace, table, facets, own] = json.fields(["namespace", "name", "facets", own]);
+    let [namespace, table, facets, side_facets] =
+        json.fields(["namespace", "name", "facets", side_facets_key]);
     let [version, symlinks, lifecycle] = facets.fields(["version", "symlinks", "lifecycleStateChange"]);
     let symlinks = decode_list(symlinks.field("identifiers"), "symlinks")?.into_iter();
     let symlinks: Vec<_> = symlinks.filter_map(|link| decode_symlink(link, rules)).flatten().collect();
     let (own_name, spelling) = decode_canonical_name(namespace, table, rules)?;
     let is_partition = own_name.is_partition();
     let CanonicalName { dataset, rows, .. } = own_name;
-    let subset = own.field("subset").field(condition);
+    let subset = side_facets.field("subset").field(condition);
+    // Rules 2 read only a list of partitions. Later rules also read comparisons, and the name's own
+    // partition.
     let rows = match rules {
         RulesVersion::Two => subset::partition_rows(subset),
         RulesVersion::Three | RulesVersion::Four => {
@@ -485,6 +514,7 @@ fn decode_dataset_mentions(
         version: version.map(|version| (phase, version)),
         rows,
     };
+
     if !is_partition {
         return Ok(vec![mention]);
     }
@@ -496,6 +526,8 @@ fn decode_dataset_mentions(
     Ok(vec![table, DatasetMention { symlinks, ..mention }])
 }
 
+/// Returns the data set that a symlink names, and possibly its bare SQL name. Returns `None` if it is
+/// invalid.
 fn decode_symlink(json: Json<'_>, version: RulesVersion) -> Option<Vec<Dataset>> {
     let [namespace, name] = json.fields(["namespace", "name"]);
     let (canonical, _spelling) = decode_canonical_name(namespace, name, version).ok()?;
@@ -521,6 +553,7 @@ fn decode_canonical_name(
     ))
 }
 
+/// Decodes the pools of a `quorate_pools` facet. The limit on jobs applies to all pools together.
 fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
     const POOL_JOBS_LABEL: &str = "jobs in pools";
     let count = |json: Json<'_>| json.integer_part().and_then(|slots| u32::try_from(slots).ok());

@@ -46,9 +46,9 @@ pub struct EventInbox {
     events: BTreeSet<LineageEvent>,
     bytes: usize,
     /// The start times of the runs whose events are still accepted if they arrive late. It is `None` under
-    /// rules 2.
+    /// rules 2, which accept no late events.
     #[borsh(skip)]
-    current: Option<RunStartTimes>,
+    current_runs: Option<RunStartTimes>,
     /// For each run, the arrival times of the first and the last late event from that run or its child runs.
     #[borsh(skip)]
     bursts: BTreeMap<NameHash, (UnixMillis, UnixMillis)>,
@@ -60,7 +60,7 @@ impl EventInbox {
     /// Copies two things from the hazard tracker: its rules version, and the runs that may still send late
     /// events (LIVE-6).
     pub fn sync_with_tracker(&mut self, tracker: &Tracker) {
-        self.current = tracker.uses_rules_3().then(|| {
+        self.current_runs = tracker.uses_rules_3().then(|| {
             let mut current = run_start_times(self.events.iter());
             current.extend(
                 tracker
@@ -92,17 +92,19 @@ impl EventInbox {
     #[must_use]
     pub fn check_time(&self, event: &LineageEvent, now: UnixMillis) -> Option<EventTimeError> {
         let age = now.since(event.timestamp());
-        let lead = event.timestamp().since(now);
-        if lead > WORKFLOW_END_GRACE {
-            return Some(EventTimeError::Future(lead.as_millis() / 1_000));
+        let ahead_by = event.timestamp().since(now);
+        if ahead_by > WORKFLOW_END_GRACE {
+            return Some(EventTimeError::Future(ahead_by.as_millis() / 1_000));
         }
-        let is_explained = |current| {
+        // From rules 3 on, an old event is accepted if it is a placeholder, comes from dbt (which reports
+        // when its command ends), belongs to a run that was in progress, or is a duplicate.
+        let is_age_explained = |current| {
             event.is_placeholder()
                 || (event.is_from_dbt && matches!(event.content, EventContent::Run(..)))
                 || is_late_delivery(current, event)
                 || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)))
         };
-        (age > MAX_DELIVERY_DELAY && !self.current.as_ref().is_some_and(is_explained))
+        (age > MAX_DELIVERY_DELAY && !self.current_runs.as_ref().is_some_and(is_age_explained))
             .then_some(EventTimeError::Late(age.as_millis() / 1_000))
     }
 
@@ -112,7 +114,8 @@ impl EventInbox {
     /// Returns [`EventTimeError`] if the event's timestamp is too far from `now`.
     pub fn add(&mut self, mut event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
         let time_error = self.check_time(&event, now);
-        match (time_error, &mut self.current) {
+        // `current_runs` is `None` under rules 2, and `Some` from rules 3 on.
+        match (time_error, &mut self.current_runs) {
             // LIVE-5: the rejected event may have been the run's end, so its run is excluded.
             (Some(time_error), None) => {
                 let EventContent::Run(..) = event.content else { return Err(time_error) };
@@ -120,11 +123,13 @@ impl EventInbox {
                 let content = EventContent::Run(RunPhase::Other, Box::default());
                 event = LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event };
             }
+            // The placeholder marks the rejected event's data sets as unknown.
             (Some(_), Some(_)) => event = event.into_skewed_placeholder().with_time(now),
+            // A placeholder has no time of its own.
             (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
             (None, Some(current)) => {
                 if !self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event))) {
-                    return Ok(());
+                    return Ok(()); // The event is a duplicate.
                 }
                 let age = now.since(event.timestamp());
                 let is_unexplained = age > MAX_DELIVERY_DELAY && !is_late_delivery(current, &event);
@@ -136,6 +141,7 @@ impl EventInbox {
                     let start = current.entry(event.run.key).or_insert(earliest_start(&event));
                     *start = event.timestamp().min(*start);
                 }
+                // LIVE-8: a job's events may arrive as one late burst, and are held until that burst is over.
                 if age > PROCESSING_DELAY
                     && let Some(parent) = non_airflow_parent_run(&event)
                 {
@@ -147,6 +153,7 @@ impl EventInbox {
             }
             (None, None) => {}
         }
+
         let bytes = encoded_size(&event);
         if self.events.insert(event) {
             self.bytes += bytes;
@@ -160,8 +167,10 @@ impl EventInbox {
         *last = now;
     }
 
-    /// Removes and returns the events from before `time`, oldest first (LIVE-1).
+    /// Removes and returns the events from before `time`, oldest first (LIVE-1). Events in an ongoing burst
+    /// of late events stay until their run's end arrives.
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
+        // A burst is over once no more late events arrive, or when it has lasted too long.
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_WAIT_FOR_END_EVENT);
         self.accept_delayed_events();
         let ends = self
@@ -178,6 +187,8 @@ impl EventInbox {
         let due: Vec<LineageEvent> =
             self.events.extract_if(.., |event| event.timestamp() < time && !awaits_end(event)).collect();
         self.bytes = self.bytes.saturating_sub(due.iter().map(encoded_size).sum());
+
+        // Bound the memory for duplicate detection, by count and by age.
         let seen = &mut self.seen.0;
         while seen.len() > MAX_DEDUPLICATED_EVENTS
             || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_IDLE_TIME)
@@ -190,12 +201,13 @@ impl EventInbox {
     /// Accepts buffered events that were excluded as too old, if a newer event shows that their run or its
     /// parent run was in progress at their timestamp.
     fn accept_delayed_events(&mut self) {
-        let Some(current) = &self.current else { return };
+        let Some(current) = &self.current_runs else { return };
         let is_explained = |event: &LineageEvent| {
             event.exclusion == ExclusionReason::Late && is_late_delivery(current, event)
         };
         for event in Vec::from_iter(self.events.extract_if(.., is_explained)) {
             let bytes = encoded_size(&event);
+            // An equal event may already be buffered, and then only one of them takes up space.
             if !self.events.insert(LineageEvent { exclusion: ExclusionReason::None, ..event }) {
                 self.bytes = self.bytes.saturating_sub(bytes);
             }

@@ -51,6 +51,7 @@ impl<'a> Json<'a> {
         let mut items = Vec::new();
         if self.is_list() {
             self.for_each_member(&mut |_, item| {
+                // Keep one item more than the limit, to detect that it is exceeded.
                 if items.len() <= most {
                     items.push(item);
                 }

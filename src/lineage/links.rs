@@ -24,6 +24,8 @@ fn symlink_pairs(mentions: &[DatasetMention]) -> impl Iterator<Item = (&Dataset,
 }
 
 impl DatasetLinks {
+    /// Records that the symlinks of `mentions` were reported at `at`. New links are dropped once the table is
+    /// full.
     pub(crate) fn add(&mut self, mentions: &[DatasetMention], at: UnixMillis) {
         for (dataset, link) in symlink_pairs(mentions) {
             let pair = (dataset.clone(), link.clone());

@@ -266,16 +266,19 @@ impl Tracker {
         }
         self.runs.infer_from_related_runs();
         if self.uses_rules_3() {
+            // A new SQL statement changes what is known about the run that it belongs to.
             let owners = window
                 .updated_runs
                 .iter()
                 .filter_map(|key| statements::statement_parent(&self.runs, self.runs.get(key)?));
             window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
             window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
+            // A lost statement whose parent is unknown may have touched any data set.
             if self.uncertainty_check(&window.updated_runs).has_lost_sql_without_parent() {
                 self.record_missed_events(since);
             }
         }
+
         let mut measured = LineageMeasurement {
             is_partial: self.check_window_incomplete(since),
             ..LineageMeasurement::default()
@@ -287,18 +290,20 @@ impl Tracker {
             // This must follow `check_window_incomplete`, which may exclude runs.
             window.unknown.extend(self.uncertainty_check(&window.updated_runs).uncertain_datasets());
         }
+
         self.runs.record_data_problems(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
         self.count_deadlocks(since, &mut window.values, &mut measured);
         self.count_lock_hazards(&mut window, &mut measured);
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
-        let (open, dropped) = self.evict(&mut window);
+
+        let (open_runs, dropped_runs) = self.evict(&mut window);
         self.copy_gauges_to_aliases(&mut window);
         let left_out = self.add_gauges(&window, &mut measured.gauges);
         let totals = [
             ("lineage.datasets_left_out", left_out),
-            ("lineage.open_runs", open),
-            ("lineage.runs_dropped", dropped),
+            ("lineage.open_runs", open_runs),
+            ("lineage.runs_dropped", dropped_runs),
         ];
         measured.gauges.extend(totals.map(|(name, value)| Gauge { name, attributes: Vec::new(), value }));
         // The ingest endpoint counts invalid events, and the number of duplicates differs between replicas.
@@ -317,6 +322,7 @@ impl Tracker {
     fn count_lock_hazards(&self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
         let Some(since) = window.first_step else { return };
         for hazard in locks::find_lock_hazards(&self.steps, &self.runs, since, &mut measured.flaws) {
+            // A hazard that is only possible must not trigger a policy.
             if hazard.confidence > Confidence::Possible {
                 let resource = (SeriesSubject::Resource, hazard.dataset.clone());
                 let [unsafe_accesses, ..] = window.values.entry(resource).or_default();
@@ -337,7 +343,7 @@ impl Tracker {
 
     /// Returns whether one of the two accesses in a race is in doubt because lineage events were missed
     /// (LIVE-4). The missed events may have included the end of the access's run or, for a dbt model, its
-    /// SQL.
+    /// SQL. Rules 2 never doubt an access.
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let run = side.access.run;
         let last_loss = self.runs.context().history.last_loss;
@@ -350,25 +356,28 @@ impl Tracker {
         self.uses_rules_3() && (may_have_ended || may_lack_sql)
     }
 
+    /// Stores an event according to its kind, and notes in `window` what it affects.
     fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
         let key = event.run.key;
         let at = event.timestamp();
         match &event.content {
             EventContent::Run(phase, facts) => {
-                let known = self.runs.get(&key);
+                let known_run = self.runs.get(&key);
                 // A run that reports late may have overlapped the runs of missed events.
-                if self.uses_rules_3() && known.is_none() && at <= self.runs.context().history.last_loss {
+                if self.uses_rules_3() && known_run.is_none() && at <= self.runs.context().history.last_loss {
                     window.unknown.extend(facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
-                if known.is_none() && at <= self.forgotten_until {
+                if known_run.is_none() && at <= self.forgotten_until {
+                    // Under rules 2, this may be a duplicate, which must not reopen an evicted run.
                     if !self.uses_rules_3() {
                         return;
                     }
                     // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
                     event.exclusion = event.exclusion.max(ExclusionReason::Late);
                 }
+                // A heartbeat only confirms that an open run is still running, so it is not news by itself.
                 let is_heartbeat = *phase == RunPhase::Running
-                    && known.is_some_and(|run| run.end_time_and_outcome().is_none());
+                    && known_run.is_some_and(|run| run.end_time_and_outcome().is_none());
                 let may_reveal_overlap = self.runs.add(event);
                 if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
                     window.updated_runs.insert(key);
@@ -376,6 +385,7 @@ impl Tracker {
             }
             EventContent::Step(operation, name) => {
                 if *operation != StepOperation::Release {
+                    // A resource that is in use gets a series, even without a hazard.
                     let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
                     window.values.entry((SeriesSubject::Resource, resource)).or_default();
                 }
@@ -385,6 +395,7 @@ impl Tracker {
                 }
             }
             EventContent::Pools(_) => {
+                // Keep only the latest snapshot of each engine.
                 if self.pools.get(&event.run.namespace).is_none_or(|known| *known < event) {
                     self.pools.insert(event.run.namespace.clone(), event);
                 }
@@ -398,13 +409,16 @@ impl Tracker {
     fn check_window_incomplete(&mut self, since: UnixMillis) -> bool {
         let Some(missed_at) = self.missed_at else { return false };
         let now = self.now;
+        // The loss reaches into this window.
         if since <= missed_at {
             // A missing acquire would make later accesses look unprotected.
             self.steps.retain(|step| step.timestamp() > missed_at);
             return true;
         }
+
         let may_have_ended = |run: &LineageRun| run.is_open(now) && run.last_event_at <= missed_at;
         if now.since(missed_at) > MAX_INCOMPLETE_DURATION {
+            // From rules 3 on, such a run is kept as excluded, so that its data sets are marked as unknown.
             if self.uses_rules_3() {
                 for run in self.runs.all_mut().filter(|run| may_have_ended(run)) {
                     run.exclude(ExclusionReason::Unconfirmed);
@@ -418,28 +432,34 @@ impl Tracker {
         is_partial
     }
 
-    /// Counts the races on each data set in this window (LIVE-2).
+    /// Counts the races on each data set in this window: those that are ongoing or newly detected (LIVE-2).
+    /// Marks a data set as unknown if a race on it is uncertain or may have been missed.
     fn count_races(&mut self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
         let LineageMeasurement { flaws, witnesses, .. } = measured;
-        let before = &self.runs.context().history.counted;
+        let counted_before = &self.runs.context().history.counted;
         let mut counted = BTreeSet::new();
+        // Returns whether a race is newly detected, and remembers it for the next window.
         let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
             let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
-            let has_news = race.involves_any(&window.updated_runs);
+            let has_updated_run = race.involves_any(&window.updated_runs);
+            // Rules 2 do not remember races.
             if !self.runs.uses_rules_3() {
-                return has_news;
+                return has_updated_run;
             }
             let id = NameHash::hash_value(&(one.min(other), one.max(other), race.kind as u8));
-            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || before.contains(&id)) {
+            // An uncertain race is not counted yet, so it must stay new.
+            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || counted_before.contains(&id)) {
                 counted.insert(id);
             }
-            // Any run can reveal a race between two others. But evicting a run can make a race appear
-            // falsely, and so can a full history.
+            // Any run can reveal a race between two others, so a race without an updated run can be new. That
+            // is trusted only if the race is more recent than the evicted runs and the history is not full.
             let is_recent = race.sides.iter().any(|side| side.start_time() > self.forgotten_until);
-            !before.contains(&id) && (has_news || (is_recent && before.len() < MAX_REMEMBERED_RACES))
+            !counted_before.contains(&id)
+                && (has_updated_run || (is_recent && counted_before.len() < MAX_REMEMBERED_RACES))
         };
+
         let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
-        races::visit_races(&self.runs, search, flaws, |dataset, races, is_cut| {
+        races::visit_races(&self.runs, search, flaws, |dataset, races, is_incomplete| {
             let mut tally = RaceTally::default();
             for race in races {
                 let is_uncertain = race.sides.iter().any(|side| self.is_uncertain(side));
@@ -460,7 +480,7 @@ impl Tracker {
                 tally.add(race);
             }
             window.values.insert((SeriesSubject::Table, dataset.clone()), tally.gauge_values());
-            if is_cut {
+            if is_incomplete {
                 window.unknown.insert(dataset.clone());
             }
         });
@@ -468,23 +488,27 @@ impl Tracker {
     }
 
     /// Creates gauge series for each data set on which a race may have been missed. Then copies every data
-    /// set's gauge values to the other names by which it is known.
+    /// set's gauge values and unknown status to the other names by which it is known.
     fn copy_gauges_to_aliases(&self, window: &mut WindowAccumulator) {
-        let groups = self.runs.representative_names();
-        let representatives = window.unknown.iter().filter_map(|name| groups.get(name));
+        let representative_of = self.runs.representative_names();
+        // If any name of a data set is unknown, so is the name that represents it.
+        let representatives = window.unknown.iter().filter_map(|name| representative_of.get(name));
         window
             .unknown
             .extend(Vec::from_iter(representatives.map(|representative| (*representative).clone())));
+
         for name in &window.unknown {
             let has_series = |subject| {
                 let key = (subject, name.clone());
                 self.known.contains_key(&key) || window.values.contains_key(&key)
             };
+            // An unknown name is assumed to be a table, unless it already has a resource or pool series.
             if ![SeriesSubject::Resource, SeriesSubject::Pool].into_iter().any(has_series) {
                 window.values.entry((SeriesSubject::Table, name.clone())).or_default();
             }
         }
-        for (name, representative) in groups {
+
+        for (name, representative) in representative_of {
             if window.unknown.contains(representative) {
                 window.unknown.insert(name.clone());
             }
@@ -495,6 +519,7 @@ impl Tracker {
         }
     }
 
+    /// Drops expired pool snapshots, and sets the deadlock gauge of each pool in the remaining ones.
     fn count_deadlocks(
         &mut self,
         since: UnixMillis,
@@ -514,6 +539,7 @@ impl Tracker {
             }
             for hazard in deadlocks::find_deadlocks_in_pools(snapshot, &sensors) {
                 let pool = (SeriesSubject::Pool, hazard.dataset.clone());
+                // Give an example only when the deadlock starts, not in every window that it lasts.
                 if self.known.get(&pool).is_none_or(|known| known.last_hazard < since) {
                     measured.witnesses.push(hazard);
                 }
@@ -531,25 +557,28 @@ impl Tracker {
         let values = &window.values;
         for (name, counts) in values {
             let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
-            let known = self.known.entry(name.clone()).or_insert(new);
-            known.last_used = now;
+            let usage = self.known.entry(name.clone()).or_insert(new);
+            usage.last_used = now;
             let (_, dataset) = name;
             let has_hazard = counts.iter().any(|count| *count > 0);
+            // An unknown data set may have a hazard, so it gets the same priority.
             if has_hazard || window.unknown.contains(dataset) {
-                known.last_hazard = now;
+                usage.last_hazard = now;
             }
         }
+
         let mut ranked: Vec<_> = std::mem::take(&mut self.known).into_iter().collect();
-        ranked.retain(|(_, known)| now.since(known.last_used) < MAX_IDLE_TIME);
-        ranked.sort_by_key(|(_, known)| (Reverse(known.last_hazard), known.first_used));
-        let mut counted: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
+        ranked.retain(|(_, usage)| now.since(usage.last_used) < MAX_IDLE_TIME);
+        ranked.sort_by_key(|(_, usage)| (Reverse(usage.last_hazard), usage.first_used));
+        let mut names_by_subject: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
         for (key @ (subject, dataset), _) in &ranked {
-            let count = counted.entry(*subject).or_default();
+            let count = names_by_subject.entry(*subject).or_default();
             *count += 1;
             if *count <= MAX_DATASETS {
                 let (attribute, names) = subject.attribute_and_metric_names();
                 let counts = names.iter().copied().zip(values.get(key).copied().unwrap_or_default());
                 let unknown = (UNKNOWN_METRIC, window.unknown.contains(dataset).into());
+                // Rules 2 have no gauge for unknown data sets.
                 for (name, value) in counts.chain(self.uses_rules_3().then_some(unknown)) {
                     let attributes =
                         vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
@@ -557,9 +586,10 @@ impl Tracker {
                 }
             }
         }
+
         let mut budget = RetentionBudget::default();
         self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
-        counted.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
+        names_by_subject.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
 
     /// Evicts old state (LIVE-3). Returns the number of runs that stay open and the number of open runs
@@ -576,11 +606,13 @@ impl Tracker {
         let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
         let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
+
         let mut budget = RetentionBudget::default();
         let links = &mut self.runs.context_mut().history.links;
         links.retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && budget.admit(pair));
-        // A statement is needed for as long as the run that it belongs to.
-        let ages = self.runs.iter().map(|(key, run)| {
+        // A SQL statement is needed for as long as the run that it belongs to, so it takes the later of their
+        // times.
+        let activity_times = self.runs.iter().map(|(key, run)| {
             let own = last_activity(run);
             let parent = statements::statement_parent(&self.runs, run);
             (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
@@ -590,7 +622,8 @@ impl Tracker {
         let mut ended_budget = RetentionBudget::default();
         let mut kept = 0;
         let mut dropped = 0;
-        for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
+        // Visit the newest runs first, so that the oldest ones exceed the budgets.
+        for (at, key) in activity_times.collect::<BTreeSet<_>>().into_iter().rev() {
             let run = self.runs.get(&key).expect("each key is removed at most once");
             let is_recent = now.since(at) < MAX_IDLE_TIME;
             if !run.is_open(now) {
@@ -604,6 +637,7 @@ impl Tracker {
             } else {
                 dropped += 1;
                 if self.runs.uses_rules_3() {
+                    // Races with a run that is dropped while open can no longer be detected.
                     window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
             }
@@ -624,7 +658,7 @@ impl Tracker {
         let is_needed = |run: &&LineageRun| {
             let may_report_end = !run.has_reported_end()
                 && (run.observed_range().is_some() || run.timestamp_problem().is_some());
-            // RACE-6 needs no overlap in time.
+            // RACE-6: versions can prove a lost update even between runs that never overlapped.
             let has_version =
                 run.facts.mentions.iter().any(|mention| mention.write.is_some() && mention.version.is_some());
             may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))

@@ -180,6 +180,7 @@ pub(crate) fn find_lock_hazards(
         };
         while let Some(RunEdge { from, to, .. }) = edges.next_if(|edge| edge.before_step <= index) {
             reset_if_full(&mut checker.clocks, to);
+            // A run without a clock has had no steps that the edge could order.
             if checker.clocks.runs.contains_key(&from) {
                 let clock = checker.clocks.copy_and_increment_clock(from);
                 checker.clocks.join_into(to, &clock);
@@ -204,16 +205,17 @@ struct RunEdge {
 /// Returns the fork and join edges (LOCK-1). Run times have only millisecond precision, so within one
 /// millisecond a run's start is ordered as late as possible and its end as early as possible.
 fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> {
-    let mut spans: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
+    let mut first_and_last_steps: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
     for (index, step) in steps.iter().enumerate() {
-        let (_, last) = spans.entry(step.run).or_insert((index, index));
+        let (_, last) = first_and_last_steps.entry(step.run).or_insert((index, index));
         *last = index;
     }
     let mut edges = BTreeSet::new();
-    for (key, (first, last)) in spans {
+    for (key, (first, last)) in first_and_last_steps {
         let Some(run) = runs.get(&key) else { continue };
         let Some(parent) = run.facts.parent else { continue };
         let start = run.start_time().unwrap_or(steps[first].event.timestamp());
+        // The fork precedes the run's first step, and the join follows its last, whatever the timestamps.
         let before_step = steps.partition_point(|step| step.event.timestamp() <= start).min(first);
         edges.insert(RunEdge { before_step, at: start, from: parent, to: key });
         if let Some(end) = run.end_time() {
@@ -225,15 +227,18 @@ fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> 
 }
 
 /// Finds the runs whose lock and access events are missing or ambiguously ordered (LOCK-5).
+/// Maps each to its last affected event, or to `None` if all of its events are affected.
 fn find_ambiguous_runs<'a>(
     steps: &[ProgramStep<'a>],
     flaws: &mut Flaws,
 ) -> BTreeMap<NameHash, Option<&'a LineageEvent>> {
     let mut unclear = BTreeMap::new();
+    // For each lock, the event that acquired it and the re-entrant depth.
     let mut holders: BTreeMap<ResourceName<'_>, (&LineageEvent, usize)> = BTreeMap::new();
     let mut mark = |event: &LineageEvent, until: Option<&'a LineageEvent>| {
         flaws.record(Flaw::UnclearSteps, &event.run);
         let known = unclear.entry(event.run.key).or_insert(until);
+        // Once all of a run's events are affected, they stay so.
         *known = known.and(until);
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
@@ -262,36 +267,39 @@ fn find_ambiguous_runs<'a>(
 }
 
 impl<'a> HappensBeforeChecker<'a> {
+    /// Updates the held locks and the vector clocks for one step, and records the hazards that it completes.
     fn process_step(&mut self, step: ProgramStep<'a>) {
         let (index, clock) = self.clocks.clock_entry(step.run);
         let held = self.held.entry(step.run).or_default();
-        let done = ClockedStep { step, held: held.clone(), tick: clock.0[*index] };
-        let own = held.iter().rposition(|lock| lock.resource == step.resource);
+        let clocked = ClockedStep { step, held: held.clone(), tick: clock.0[*index] };
+        let held_position = held.iter().rposition(|lock| lock.resource == step.resource);
         match step.operation {
             StepOperation::Acquire => {
                 if held.len() < MAX_HELD_LOCKS {
                     held.push(step);
                 }
+                // LOCK-1: the lock's last release happens before this acquire.
                 let released = self.clocks.locks.get(&step.resource).cloned().unwrap_or_default();
                 self.clocks.join_into(step.run, &released);
-                if own.is_none() && !done.held.is_empty() {
-                    self.record_nested_acquire(&done);
+                // Only a new lock that is taken while holding another can be part of a cycle.
+                if held_position.is_none() && !clocked.held.is_empty() {
+                    self.record_nested_acquire(&clocked);
                 }
             }
             StepOperation::Release => {
-                if let Some(own) = own {
-                    held.remove(own);
+                if let Some(held_position) = held_position {
+                    held.remove(held_position);
                 }
                 let clock = self.clocks.copy_and_increment_clock(step.run);
                 self.clocks.locks.entry(step.resource).or_default().join(&clock);
             }
-            StepOperation::Read | StepOperation::Write => self.check_access(done),
+            StepOperation::Read | StepOperation::Write => self.check_access(clocked),
         }
     }
 
     /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3).
-    fn check_access(&mut self, done: ClockedStep<'a>) {
-        let ProgramStep { run, resource, operation, .. } = done.step;
+    fn check_access(&mut self, clocked: ClockedStep<'a>) {
+        let ProgramStep { run, resource, operation, .. } = clocked.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
         let writes = operation == StepOperation::Write;
         let own_read = history.reads.remove(&run);
@@ -300,27 +308,27 @@ impl<'a> HappensBeforeChecker<'a> {
             && let Some(read) = &own_read
             && let Some(write) = &history.write
             && read.step.event < write.step.event
-            && !self.is_ordered_by_lifetime(&write.step, &done.step)
+            && !self.is_ordered_by_lifetime(&write.step, &clocked.step)
         {
-            self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &done]);
+            self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &clocked]);
         }
         // LOCK-2: a read conflicts only with a write, but a write also conflicts with reads.
         let is_unprotected = |earlier: &&ClockedStep<'a>| {
             !self.clocks.happens_before(earlier, run)
-                && !earlier.shares_a_lock(&done)
-                && !self.is_ordered_by_lifetime(&earlier.step, &done.step)
+                && !earlier.shares_a_lock(&clocked)
+                && !self.is_ordered_by_lifetime(&earlier.step, &clocked.step)
         };
         let mut unprotected = history.write.as_ref().filter(is_unprotected);
         if unprotected.is_none() && writes {
             unprotected = history.reads.values().find(is_unprotected);
         }
         if let Some(earlier) = unprotected {
-            self.record_hazard(HazardKind::UnprotectedAccess, &[earlier, &done]);
+            self.record_hazard(HazardKind::UnprotectedAccess, &[earlier, &clocked]);
         }
         if writes {
-            history.write = Some(done);
+            history.write = Some(clocked);
         } else {
-            history.reads.insert(run, done);
+            history.reads.insert(run, clocked);
         }
         self.clocks.histories.insert(resource, history);
     }
@@ -345,17 +353,20 @@ impl<'a> HappensBeforeChecker<'a> {
     }
 
     /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
-    fn record_nested_acquire(&mut self, done: &ClockedStep<'a>) {
-        let mut path = vec![done];
+    fn record_nested_acquire(&mut self, acquire: &ClockedStep<'a>) {
+        let mut path = vec![acquire];
         let mut budget = MAX_SEARCHED_LOCK_PAIRS;
-        if done.step.event.timestamp() >= self.since && self.find_cycle(&mut path, &mut budget) {
+        // Cycles that were completed before `since` have already been reported.
+        if acquire.step.event.timestamp() >= self.since && self.find_cycle(&mut path, &mut budget) {
             let cycle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
             self.record_hazard(HazardKind::LockOrder, &cycle.iter().collect::<Vec<_>>());
         }
-        for lock in &done.held {
-            let takers = self.nested.entry(lock.resource).or_default().entry(done.step.resource).or_default();
-            takers.retain(|taker| taker.step.run != done.step.run);
-            takers.insert(0, done.clone());
+        // Remember the most recent distinct runs that took this lock while holding each of the others.
+        for lock in &acquire.held {
+            let takers =
+                self.nested.entry(lock.resource).or_default().entry(acquire.step.resource).or_default();
+            takers.retain(|taker| taker.step.run != acquire.step.run);
+            takers.insert(0, acquire.clone());
             takers.truncate(MAX_RUNS_PER_LOCK_PAIR);
         }
     }
@@ -372,6 +383,7 @@ impl<'a> HappensBeforeChecker<'a> {
                 break;
             }
             *budget -= 1;
+            // Two acquires can deadlock only if they belong to different runs that can reach them at once.
             let cannot_deadlock_with = |member: &&ClockedStep<'a>| {
                 member.step.run == next.step.run
                     || member.shares_a_lock(next)
@@ -389,25 +401,29 @@ impl<'a> HappensBeforeChecker<'a> {
         false
     }
 
-    /// Records a hazard. `witness` lists the lock and access events that show it, ending with the event that
-    /// is being processed.
-    fn record_hazard(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
-        if witness.last().is_none_or(|last| last.step.event.timestamp() < self.since) {
+    /// Records a hazard, unless it precedes `since` or is already recorded for the same runs. `trace` lists
+    /// the lock and access events that show it, ending with the event that is being processed.
+    fn record_hazard(&mut self, kind: HazardKind, trace: &[&ClockedStep<'a>]) {
+        if trace.last().is_none_or(|last| last.step.event.timestamp() < self.since) {
             return;
         }
-        let Some(resource) = witness.iter().map(|done| done.step.resource).min() else { return };
-        let is_unclear = |done: &&&ClockedStep<'_>| {
+        // A cycle involves several locks. Naming it after the least one makes the name independent of where
+        // it starts.
+        let Some(resource) = trace.iter().map(|clocked| clocked.step.resource).min() else { return };
+        // LOCK-5: a hazard is only possible if one of its runs has missing or ambiguously ordered steps.
+        let is_unclear = |clocked: &&&ClockedStep<'_>| {
             self.unclear
-                .get(&done.step.run)
-                .is_some_and(|until| until.is_none_or(|until| done.step.event <= until))
+                .get(&clocked.step.run)
+                .is_some_and(|until| until.is_none_or(|until| clocked.step.event <= until))
         };
-        let unclear = witness.iter().find(is_unclear);
+        let unclear = trace.iter().find(is_unclear);
         let confidence = if unclear.is_some() { Confidence::Possible } else { Confidence::Observed };
-        let runs: BTreeSet<NameHash> = witness.iter().map(|done| done.step.run).collect();
+        let runs: BTreeSet<NameHash> = trace.iter().map(|clocked| clocked.step.run).collect();
         let found = self.found.entry((kind, confidence, resource)).or_default();
         if found.len() == MAX_REPORTED_HAZARDS || found.contains_key(&runs) {
             return;
         }
+
         let remedy = if kind == HazardKind::LockOrder {
             "take these locks in the same order everywhere"
         } else {
@@ -417,7 +433,8 @@ impl<'a> HappensBeforeChecker<'a> {
         let (namespace, name) = resource;
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
         let mut hazard = Hazard::new(kind, confidence, dataset, remedy);
-        let steps = witness.iter().flat_map(|done| done.held.iter().chain([&done.step]));
+        let steps = trace.iter().flat_map(|clocked| clocked.held.iter().chain([&clocked.step]));
+        // The map sorts the events and removes duplicates.
         for (event, step) in steps.map(|step| (step.event, step)).collect::<BTreeMap<_, _>>() {
             let verb = match step.operation {
                 StepOperation::Acquire => "acquires",
@@ -428,9 +445,9 @@ impl<'a> HappensBeforeChecker<'a> {
             let (_, name) = step.resource;
             hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {name}"));
         }
-        if let Some(done) = unclear {
+        if let Some(clocked) = unclear {
             hazard.add_run_note(
-                &done.step.event.run,
+                &clocked.step.event.run,
                 "has lock, read or write events that are missing, or whose order is unknown",
             );
         }

@@ -53,6 +53,7 @@ impl LineageEvent {
                 Self::placeholder(self.run, placeholder_content(phase, *facts))
             }
             EventContent::Step(_, resource) => {
+                // For a lost step, only the resource matters, so the operation is arbitrary.
                 Self::placeholder(self.run, EventContent::Step(StepOperation::Read, resource))
             }
             EventContent::Pools(_) | EventContent::Gap => {
@@ -121,6 +122,7 @@ impl LossSummary {
     pub fn add(&mut self, event: &LineageEvent) {
         self.has_gap |= event.content == EventContent::Gap;
         let mentions = event.mentioned_datasets();
+        // The event names no data set, but other events of its run may.
         if mentions.is_empty() && matches!(event.content, EventContent::Run(..)) {
             self.named.insert(format!("the data sets of {}", event.run));
         }

@@ -108,6 +108,8 @@ pub(crate) fn strip_port(namespace: &str) -> &str {
     namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
 }
 
+/// Returns the canonical name for a namespace and a name as an event spells them. Rules 2 normalize only the
+/// address and quotes. Later rules also apply the naming conventions of each storage system.
 pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersion) -> CanonicalName {
     let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
     let address = namespace.split_once("://").map(|(scheme, rest)| {
@@ -118,29 +120,32 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         (scheme.to_ascii_lowercase(), host.to_ascii_lowercase(), path.trim_end_matches('/'))
     });
-    let whole = |namespace, name| CanonicalName {
+    let without_partition = |namespace, name| CanonicalName {
         dataset: Dataset { namespace, name },
         rows: RowSet::default(),
         partition: String::new(),
     };
-    let Some((written, host, mut path)) = address else {
+    // A namespace that is not a URI, such as `bigquery`, has no address to normalize.
+    let Some((written_scheme, host, mut path)) = address else {
         return match version {
-            RulesVersion::Two => whole(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
+            RulesVersion::Two => without_partition(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
             RulesVersion::Three | RulesVersion::Four => {
                 normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name)
             }
         };
     };
+
     let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
-    let (scheme, port, _) = scheme_conventions(&written);
+    let (scheme, port, _) = scheme_conventions(&written_scheme);
     if version == RulesVersion::Two {
         let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
-        let (scheme, port) = if is_known { (scheme, port) } else { (&*written, "") };
-        return whole(
+        let (scheme, port) = if is_known { (scheme, port) } else { (&*written_scheme, "") };
+        return without_partition(
             format!("{scheme}://{}{path}", with_port(&host, port)),
             name.replace(QUOTE_CHARACTERS, ""),
         );
     }
+
     let mut name = name.to_owned();
     if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {
         // The path may start in the namespace, and the name may repeat the namespace.
@@ -150,6 +155,7 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
         };
         path = "";
     }
+    // Local files have the namespace `file`, without a host.
     if scheme == "file" && ["", "localhost"].contains(&host.as_str()) {
         return normalize_name(scheme.to_owned(), &name);
     }
@@ -161,14 +167,20 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
 
 const QUOTE_CHARACTERS: [char; 2] = ['"', '`'];
 
+/// Maps the alternative spellings of a service's host to one. `default_port` is empty for a service that has
+/// no port of its own.
 fn normalize_host(scheme: &str, host: &str, default_port: &str) -> String {
+    // Such a service is reached over HTTPS, so port 443 is redundant.
     let host = if default_port.is_empty() { host.trim_end_matches(":443") } else { host };
     match scheme {
         "snowflake" => host.trim_end_matches(".snowflakecomputing.com").replace('_', "-"),
+        // Azure serves the same storage under both host names.
         "abfss" => host.replace(".blob.core.", ".dfs.core."),
+        // SQL Server writes `host,port`.
         "mssql" => host.replace(',', ":"),
         "fabric-warehouse" => {
             let host = host.replace(',', ":");
+            // The host's second label may name a zone, such as `z12`, which is not part of its identity.
             let is_zone =
                 |index: usize, label: &str| index == 1 && label.len() == 3 && label.starts_with('z');
             let labels = host.trim_end_matches(":1433").split('.').enumerate();
@@ -189,6 +201,7 @@ fn count_table_components(parts: &[&str]) -> usize {
     last.map(|last| last + 1).filter(|end| *end < directories.len()).unwrap_or(parts.len())
 }
 
+/// Normalizes a name by the convention of its storage system, and splits off the partition that it selects.
 fn normalize_name(namespace: String, name: &str) -> CanonicalName {
     let unquoted = |name: &str| name.replace(['"', '`', '[', ']'], "");
     let (scheme, _, style) = scheme_conventions(scheme_of(&namespace));
@@ -196,6 +209,7 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
     let mut partition = String::new();
     let name = match style {
         NamingStyle::Table if scheme == "bigquery" => {
+            // BigQuery also accepts `project:dataset.table`, and `table$20260301` selects a partition.
             let name = unquoted(name).replace(':', ".");
             let (table, decorator) = name.split_once('$').unwrap_or((&name, ""));
             rows = subset::rows_under_path(decorator);
@@ -203,7 +217,7 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
         }
         NamingStyle::Table => unquoted(name),
         NamingStyle::LowerTable => unquoted(name).to_lowercase(),
-        // Every second piece is inside quotes.
+        // Every second piece is inside quotes, and keeps its case.
         NamingStyle::UpperTable => {
             let pieces = name.split('"').enumerate();
             pieces
@@ -215,6 +229,7 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
             let end = count_table_components(&parts);
             partition = parts[end..].iter().flat_map(|part| ["/", part]).collect();
             rows = subset::rows_under_path(&partition);
+            // Object keys have no leading slash, and only a local file's path can be relative.
             let is_absolute = style == NamingStyle::Path && (scheme != "file" || name.starts_with('/'));
             format!("{}{}", if is_absolute || parts.is_empty() { "/" } else { "" }, parts[..end].join("/"))
         }
@@ -233,9 +248,11 @@ pub fn copy_gauges_to_alternate_names(
         let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
         Some((namespace, name))
     }
+    // Index the wanted spellings by canonical namespace and name. An absent part matches any gauge.
     let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
     let namespaces: BTreeSet<&str> =
         gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
+    // `own` is the canonical namespace of some gauges.
     for own in namespaces {
         for (namespace, name) in wanted {
             let canonical =
@@ -246,6 +263,7 @@ pub fn copy_gauges_to_alternate_names(
             }
         }
     }
+
     let mut copies = Vec::new();
     for gauge in gauges.iter() {
         let Some((own_namespace, own_name)) = namespace_and_name(gauge) else { continue };

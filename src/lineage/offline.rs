@@ -31,6 +31,7 @@ pub fn analyze_recording(events: Vec<LineageEvent>, least: Confidence) -> Record
     analyze_with_options(events, RaceSearchOptions { least, is_live: false })
 }
 
+/// Assembles the events into runs, and finds their races, deadlocks and lock hazards.
 pub(crate) fn analyze_with_options(
     mut events: Vec<LineageEvent>,
     search: RaceSearchOptions,
@@ -42,6 +43,7 @@ pub(crate) fn analyze_with_options(
     }
     events.dedup();
     inbox::accept_late_events(&mut events);
+
     let mut runs = Runs::default();
     let mut steps = BTreeSet::new();
     let mut pools = Vec::new();
@@ -55,6 +57,7 @@ pub(crate) fn analyze_with_options(
     }
     runs.infer_from_related_runs();
     runs.record_data_problems(None, &mut flaws);
+
     let mut hazards = find_deadlocks(&runs, &pools);
     let mut datasets = 0;
     races::visit_races(&runs, search, &mut flaws, |dataset, races, _| {
@@ -64,23 +67,25 @@ pub(crate) fn analyze_with_options(
     hazards.extend(locks::find_lock_hazards(&steps, &runs, UnixMillis::ZERO, &mut flaws));
     hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
-    let all: BTreeSet<_> =
+    // A program may report steps without any run event.
+    let run_keys: BTreeSet<_> =
         runs.iter().map(|(key, _)| key).chain(steps.iter().map(|step| &step.run.key)).collect();
-    RecordingAnalysis { runs: all.len(), datasets, hazards, flaws }
+    RecordingAnalysis { runs: run_keys.len(), datasets, hazards, flaws }
 }
 
 /// Returns each deadlock once, even if it appears in several consecutive pool snapshots.
 fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
     let mut sensors = deadlocks::sensor_runs(runs);
     let mut hazards = Vec::new();
-    let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
+    let mut stuck_by_engine: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
     for snapshot in pools.iter().filter(|snapshot| snapshot.exclusion == ExclusionReason::None) {
         let found = deadlocks::find_deadlocks_in_pools(snapshot, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
-        let before = lasting.insert(&snapshot.run.namespace, stuck).unwrap_or_default();
-        hazards.extend(found.into_iter().filter(|hazard| !before.contains(&hazard.dataset)));
+        let stuck_before = stuck_by_engine.insert(&snapshot.run.namespace, stuck).unwrap_or_default();
+        hazards.extend(found.into_iter().filter(|hazard| !stuck_before.contains(&hazard.dataset)));
     }
-    sensors.retain(|sensor| !lasting.contains_key(sensor.name.namespace.as_str()));
+    // Timing is only a fallback for engines that have no pool snapshots.
+    sensors.retain(|sensor| !stuck_by_engine.contains_key(sensor.name.namespace.as_str()));
     hazards.extend(deadlocks::infer_deadlocks_from_timing(runs, &sensors));
     hazards
 }

@@ -37,6 +37,7 @@ pub(crate) struct RunOrder<'a> {
 }
 
 impl<'a> RunOrder<'a> {
+    /// Builds the task graph from the runs' job dependencies and upstream Airflow tasks.
     pub(crate) fn new(runs: &'a Runs) -> Self {
         let mut before: BTreeMap<OrderNode, Vec<OrderNode>> = BTreeMap::new();
         for (key, LineageRun { facts, .. }) in runs.iter() {
@@ -106,6 +107,8 @@ impl<'a> RunOrder<'a> {
                 }
                 if seen.insert(*before) {
                     match before {
+                        // A run also starts after everything that precedes the tasks and runs that contain
+                        // it.
                         OrderNode::Run(key) => next.extend(self.run_and_ancestor_nodes(*key)),
                         OrderNode::Task(..) => next.push(*before),
                     }

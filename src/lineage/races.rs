@@ -73,17 +73,19 @@ impl<'a> RaceSide<'a> {
         effect.write.as_ref().map(|(_, rows)| rows).or(effect.read.as_ref())
     }
 
-    /// Returns whether this side may not have taken part in an overlap that began at `overlap_start`
-    /// (RACE-7).
+    /// Returns whether this side may have had no effect in an overlap that began at `overlap_start` (RACE-7).
     fn is_doubtful(self, overlap_start: UnixMillis, search: RaceSearchOptions) -> bool {
         let run = self.access.run;
         let effect = self.table_effect();
         let writes_in_one_step = !effect.is_stepwise || effect.is_atomic;
         match run.end_time_and_outcome() {
+            // The SQL that is still to come may show that the write is harmless.
             None if self.access.awaits_sql => true,
             // In a recording, a run without an end event may have ended at any time after its last event.
             None => !search.is_live && run.observed_range().is_some_and(|(_, last)| last < overlap_start),
+            // The run may have stopped when its ancestor did.
             Some((end, RunEnding::Abandoned)) if end <= overlap_start => true,
+            // A single step that failed has probably written nothing.
             Some((_, RunEnding::Failed)) if writes_in_one_step => true,
             // Only the end of the run is known.
             Some((end, _)) => run.start_time().is_none() && end == self.access.from,
@@ -99,6 +101,7 @@ pub(crate) struct Race<'a> {
 
 #[derive(Clone, Copy)]
 pub(crate) struct RaceSearchOptions {
+    /// The lowest confidence of the races to report.
     pub(crate) least: Confidence,
     /// Whether runs without an end event are assumed to be still running. In a recording this is unknown.
     pub(crate) is_live: bool,
@@ -114,32 +117,35 @@ pub(crate) fn visit_races(
 ) {
     let order = RunOrder::new(runs);
     for (dataset, accesses) in &mut accesses_by_dataset(runs, &order, flaws) {
-        // RACE-7: later overlaps of an abandoned run are only possible races, so only a search for those
-        // needs them.
+        // RACE-7: an abandoned run may still be running, so it possibly races with any later access. A search
+        // that includes possible races therefore treats its access as never ending.
         let is_abandoned = |access: &&mut DatasetAccess<'_>| {
             matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Abandoned)))
         };
-        if search.least == Possible {
+        let includes_possible_races = search.least == Possible;
+        if includes_possible_races {
             for access in accesses.iter_mut().filter(is_abandoned) {
                 access.to = OPEN_ACCESS_END_TIME;
             }
         }
+
         if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.uses_rules_3() && names::is_stream(dataset) {
-                visit(dataset, &[], false); // RACE-2: a stream can only be appended to.
+                // RACE-2: a stream can only be appended to. Rules 2 do not recognize streams.
+                visit(dataset, &[], false);
                 continue;
             }
-            let (races, is_cut) = find_races_among(accesses, &order, search);
-            let is_cut = is_cut || order.is_search_budget_exhausted();
-            if is_cut {
+            let (races, is_incomplete) = find_races_among(accesses, &order, search);
+            let is_incomplete = is_incomplete || order.is_search_budget_exhausted();
+            if is_incomplete {
                 flaws.record(Flaw::TooManyAtOnce, dataset);
             }
-            visit(dataset, &races, is_cut);
+            visit(dataset, &races, is_incomplete);
         }
     }
 }
 
-/// Returns the races among the accesses, and whether any comparisons were skipped.
+/// Returns the races among the accesses, which are sorted by start, and whether any comparisons were skipped.
 fn find_races_among<'a>(
     accesses: &'a [DatasetAccess<'a>],
     order: &RunOrder<'_>,
@@ -153,10 +159,10 @@ fn find_races_among<'a>(
     let mut running: [Vec<&DatasetAccess<'_>>; 3] = Default::default();
     let mut by_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
     let mut races = Vec::new();
-    let mut is_cut = false;
-    let mut is_full = [false; 3];
+    let mut is_incomplete = false;
+    let mut has_overflowed = [false; 3];
     for access in accesses {
-        let own = match access.write_kind() {
+        let own_class = match access.write_kind() {
             None => READERS,
             Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => APPENDERS,
             Some(_) => OTHER_WRITERS,
@@ -167,10 +173,10 @@ fn find_races_among<'a>(
         for (class, others) in running.iter_mut().enumerate() {
             others.retain(|other| other.to > access.earliest_start());
             // Two readers never race, and neither do two plain appends.
-            if class != own || own == OTHER_WRITERS {
+            if class != own_class || own_class == OTHER_WRITERS {
                 let mut harmful = others.iter().rev().copied().filter_map(race).filter(is_unordered);
                 races.extend(harmful.by_ref().take(MAX_RACES_PER_ACCESS));
-                is_cut |= is_full[class] || harmful.next().is_some();
+                is_incomplete |= has_overflowed[class] || harmful.next().is_some();
             }
         }
         // RACE-6: a writer that started from the same version races even if it has already ended.
@@ -181,13 +187,14 @@ fn find_races_among<'a>(
                 by_version.insert(version, access).filter(|other| other.to <= access.earliest_start());
             races.extend(ended.and_then(race).filter(is_unordered));
         }
-        if running[own].len() == MAX_COMPARED_ACCESSES {
-            running[own].remove(0);
-            is_full[own] = true;
+        // Bound the work per access by dropping the oldest one.
+        if running[own_class].len() == MAX_COMPARED_ACCESSES {
+            running[own_class].remove(0);
+            has_overflowed[own_class] = true;
         }
-        running[own].push(access);
+        running[own_class].push(access);
     }
-    (races, is_cut)
+    (races, is_incomplete)
 }
 
 fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
@@ -205,23 +212,26 @@ fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKi
         (None, None) => None,
         (None, Some(_)) => classify_conflict(other, one),
         (Some((how, rows)), None) => {
+            // RACE-5: a reader sees a half-written table only between steps, and not if it reads a fixed
+            // version.
             let has_steps = (a.is_stepwise || matches!(how, Replace | Unknown)) && !a.is_atomic;
             let confidence = observed_if(has_steps && other.access.read_version.is_none());
             (!rows.is_disjoint(b.read.as_ref()?)).then_some((HazardKind::ReadWhileWritten, confidence))
         }
         (Some((how_a, rows_a)), Some((how_b, rows_b))) => {
+            // RACE-2: writers do not conflict if their rows differ, or if both hold a lock.
             if rows_a.is_disjoint(rows_b) || (a.is_locked && b.is_locked) {
                 return None;
             }
-            let is_stale = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
-            let is_any_stale = is_stale(a) || is_stale(b);
+            let has_unlocked_read = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
+            let is_any_read_unlocked = has_unlocked_read(a) || has_unlocked_read(b);
             if *how_a == Append && *how_b == Append {
                 // RACE-4: two appends are harmful only if both add rows that they found missing.
-                let confidence = observed_if(is_stale(a) && is_stale(b));
-                return is_any_stale.then_some((HazardKind::TwoWriters, confidence));
+                let confidence = observed_if(has_unlocked_read(a) && has_unlocked_read(b));
+                return is_any_read_unlocked.then_some((HazardKind::TwoWriters, confidence));
             }
             // RACE-3: a writer that read the table first overwrites the other writer's change.
-            if is_any_stale && *how_a != Append && *how_b != Append {
+            if is_any_read_unlocked && *how_a != Append && *how_b != Append {
                 return Some((HazardKind::LostUpdate, Observed));
             }
             // RACE-4: the database orders in-place changes, so only a replacement is known to be harmful.
@@ -232,19 +242,21 @@ fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKi
 }
 
 impl<'a> Race<'a> {
+    /// Returns the race between two accesses, if any. The caller checks whether the task graph orders them.
     fn from_accesses(
         one: &'a DatasetAccess<'a>,
         other: &'a DatasetAccess<'a>,
         search: RaceSearchOptions,
     ) -> Option<Self> {
-        let is_foreign = one.run.facts.parent != other.run.facts.parent;
-        if is_foreign && (one.is_refilled || other.is_refilled) {
+        let is_across_workflows = one.run.facts.parent != other.run.facts.parent;
+        // To another workflow, a delete and its refill are one change, which the refilling access represents.
+        if is_across_workflows && (one.is_refilled || other.is_refilled) {
             return None;
         }
         // Only for a run of another workflow does an upstream task's access count as part of the change.
         let sides = [one, other].map(|access| RaceSide {
             access,
-            opening: if is_foreign { access.opening.as_ref() } else { None },
+            opening: if is_across_workflows { access.opening.as_ref() } else { None },
         });
         let [one_side, other_side] = sides;
         let (kind, confidence) = classify_conflict(one_side, other_side)?;
@@ -275,6 +287,7 @@ impl<'a> Race<'a> {
         one.filter(|pool| one == other && *pool != DEFAULT_POOL)
     }
 
+    /// Describes the race for people, with a timeline and a remedy.
     pub(crate) fn to_hazard(&self, dataset: &Dataset) -> Hazard {
         let remedy = match self.shared_pool() {
             Some(pool) => format!("reduce pool {pool} to one slot"),
@@ -309,7 +322,8 @@ fn is_doubtful(sides: [RaceSide<'_>; 2], search: RaceSearchOptions) -> bool {
         (None, _) | (_, None) => false,
     };
     let overlap_start = one.start_time().max(other.start_time());
-    // The second writer started from the version that the first one wrote.
+    // Versions show that the accesses were sequential if exactly one started from the version that the other
+    // wrote.
     let precedes = |first: &DatasetAccess<'_>, second: &DatasetAccess<'_>| {
         first.written_version.is_some() && first.written_version == second.read_version
     };
@@ -319,6 +333,8 @@ fn is_doubtful(sides: [RaceSide<'_>; 2], search: RaceSearchOptions) -> bool {
         || sides.iter().any(|side| side.is_doubtful(overlap_start, search))
 }
 
+/// Adds the start and the end of an access to the hazard's timeline, with notes on what its events do not
+/// show.
 fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let run = access.run;
     let version = |word, version: Option<&str>| {

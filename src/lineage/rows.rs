@@ -102,6 +102,7 @@ impl Column {
         intersections.filter(|(low, high)| low <= high)
     }
 
+    /// Sets the ranges. Too many of them are replaced by one range that covers them all.
     fn set_ranges(&mut self, mut ranges: Vec<(i128, i128)>) {
         ranges.sort_unstable();
         ranges.dedup();
@@ -124,7 +125,7 @@ impl RowSet {
         self.0.iter().find(|column| column.is_unread())
     }
 
-    /// Records the hash of the condition that selected these rows, if part of it is unread.
+    /// Records the hash of the condition that selected these rows, if part of it could not be evaluated.
     pub(crate) fn with_condition(mut self, condition: Option<NameHash>) -> Self {
         if let Some(marker) = self.0.iter_mut().find(|column| column.is_unread()) {
             marker.ranges.extend(condition.map(|NameHash(hash)| (hash, hash)));
@@ -136,11 +137,14 @@ impl RowSet {
         self.0.retain(|column| !column.is_unread());
     }
 
-    /// Returns whether an unread comparison could keep the two sets apart.
+    /// Returns whether a comparison that could not be evaluated (an unread one) could keep the two sets
+    /// apart.
     pub(crate) fn may_be_disjoint(&self, other: &Self) -> bool {
         match (self.unread_marker(), other.unread_marker()) {
             (None, None) => false,
+            // Two runs with the same condition select the same rows.
             (Some(own), Some(theirs)) => own.intersect_ranges(theirs).next().is_none(),
+            // No comparison can avoid a side that touches all rows.
             (Some(_), None) | (None, Some(_)) => !self.is_all_rows() && !other.is_all_rows(),
         }
     }
@@ -159,6 +163,8 @@ impl RowSet {
         Self::from_bound(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
+    /// Returns the rows on one side of a bound. `range` builds the range from the encoded constant and a gap,
+    /// which is 1 for an exclusive bound.
     fn from_bound(name: NameHash, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
         let (at, gap) = match bound {
             Bound::Included(constant) => (encode_constant(constant), 0),
@@ -176,6 +182,8 @@ impl RowSet {
         self.0.is_empty()
     }
 
+    /// Returns the rows that are in both sets. Constraints beyond [`MAX_COLUMNS`] are dropped, which only
+    /// widens the result. The marker of an unread comparison is always kept.
     pub(crate) fn intersection(mut self, other: Self) -> Self {
         for column in other.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
@@ -188,9 +196,11 @@ impl RowSet {
         self
     }
 
+    /// Returns a set that covers both sets. It constrains only the columns that both constrain.
     pub(crate) fn union(mut self, mut other: Self) -> Self {
         if self.may_be_disjoint(&other) {
-            // Only what both sides have is kept, and the union still depends on the unread comparison.
+            // A comparison that could not be evaluated still limits the union. The marker for it is kept
+            // below only if both sides have one, so add it where it is missing.
             for rows in [&mut self, &mut other] {
                 if rows.unread_marker().is_none() {
                     // Two runs that share this fully read side overlap, whatever the other side selects.
@@ -220,6 +230,7 @@ impl RowSet {
         self
     }
 
+    /// Returns whether the two sets have no value in common in some column, so that they share no row.
     pub(crate) fn is_disjoint(&self, other: &Self) -> bool {
         let separates = |own: &Column| {
             other.0.iter().any(|theirs| {

@@ -98,6 +98,7 @@ impl LineageRun {
         self.ends.is_some()
     }
 
+    /// Returns whether the run has valid timestamps, was seen running, and may still send events.
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
         let may_still_report = match self.end_time_and_outcome() {
             None | Some((_, RunEnding::Abandoned)) => true,
@@ -114,8 +115,10 @@ impl LineageRun {
         let restarts_after_end = both
             .is_some_and(|((_, last_start), (first_end, _))| last_start > first_end.plus(WORKFLOW_END_GRACE));
         if self.exclusion == ExclusionReason::Rejected {
+            // A placeholder stands in for one of the run's events.
             Some(Flaw::BadEvent)
         } else if self.exclusion == ExclusionReason::Unconfirmed {
+            // The run's end may have been among missed events.
             Some(Flaw::NoEnd)
         } else if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
@@ -232,12 +235,15 @@ impl Runs {
             exclusion: ExclusionReason::None,
             is_outside_workflow: false,
         });
+        // If one of these facts changes, the run may overlap others in a way that was not known.
         let overlap_facts = |run: &LineageRun| {
             let presumed_end = if run.has_reported_end() { None } else { run.presumed };
             (run.start_time(), run.facts.mentions.len(), presumed_end)
         };
         let before = overlap_facts(run);
         run.has_two_jobs |= run.name != event.run;
+        // Of conflicting names, keep the least, so that event order does not matter. A placeholder's name may
+        // be incomplete.
         if event.run < run.name && event.exclusion != ExclusionReason::Rejected {
             run.name = event.run;
         }
@@ -257,6 +263,7 @@ impl Runs {
     /// Updates each run with what can be inferred from its workflow run and its later attempts, such as an
     /// end that it never reported. An inferred end is kept even after those related runs are evicted.
     pub(crate) fn infer_from_related_runs(&mut self) {
+        // Rules 2 know neither statements as child runs nor jobs that outlive their parents.
         if self.uses_rules_3() {
             let lost = self.all().filter(|run| run.exclusion != ExclusionReason::None);
             // If one of a run's statements is lost, the run's effect is unknown.
@@ -271,6 +278,7 @@ impl Runs {
         self.infer_missing_ends();
     }
 
+    /// Sets each run's presumed end, and flags the runs whose times contradict those of their workflow.
     fn infer_missing_ends(&mut self) {
         let mut attempts = TaskAttempts::new();
         for run in self.valid_runs() {
@@ -290,7 +298,8 @@ impl Runs {
     fn infer(&self, run: &LineageRun, attempts: &TaskAttempts<'_>) -> Option<Inference> {
         let (first, last) = run.observed_range()?;
         let task_instance = run.task_instance_key()?;
-        // A job submitted by a task may outlive the task.
+        // A job submitted by a task may outlive the task, so a parent that is a task does not count as the
+        // workflow.
         let workflow = self
             .parent(run)
             .filter(|parent| parent.facts.task.is_none() && parent.timestamp_problem().is_none());
@@ -308,6 +317,7 @@ impl Runs {
         // The run is presumed to have ended at the earliest of these three times.
         let next_start =
             attempts.get(&task_instance).and_then(|starts| starts.range(last.plus(Millis::new(1))..).next());
+        // Another run with the same attempt number is not a retry.
         let by_retry = next_start
             .filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt())
             .map(|(at, _)| (*at, RunEnding::Retried));
@@ -317,6 +327,7 @@ impl Runs {
         } else {
             workflow_end.map(|at| (at.max(last), RunEnding::Orphaned))
         };
+        // An end that was inferred before stays valid, unless the run has been seen running since.
         let inferred_earlier = run.presumed.filter(|(at, _)| *at >= last);
         let presumed_end = [by_retry, by_ancestor, inferred_earlier].into_iter().flatten().min();
         Some(Inference { presumed_end, is_outside_workflow })
@@ -354,6 +365,7 @@ impl Runs {
             let no_start = (run.starts.is_none() && run.observed_range().is_some()).then_some(Flaw::NoStart);
             let no_end =
                 (run.ends.is_none() && run.observed_range().is_some() && is_over).then_some(Flaw::NoEnd);
+            // A statement's outputs are reported by its parent run.
             let lacks_outputs = is_over
                 && statements::statement_parent(self, run).is_none()
                 && mentions.iter().all(|mention| mention.write.is_none());

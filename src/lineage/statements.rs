@@ -24,11 +24,14 @@ pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
 
 /// Returns whether the SQL statement with which `run` writes has not arrived yet, but may still be reported
 /// by one of its child runs.
+/// Rules 2 do not join child runs, so they never wait.
 pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) -> bool {
     runs.uses_rules_3()
         && run.end_time_and_outcome().is_none()
         && run.facts.script.is_none()
         && run.facts.task.is_none()
+        // An Airflow task reports its SQL itself. Other runs may use children if they already have, or are
+        // dbt models.
         && (has_statements || is_dbt_writer(run))
 }
 
@@ -59,22 +62,22 @@ pub(crate) fn sql_effects_by_parent(runs: &Runs) -> BTreeMap<NameHash, SqlEffect
 /// Removes each access that happens during a write by an enclosing Spark command of the same application.
 /// `accesses` must be sorted by start time.
 pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>) {
-    let is_outer = |run: &LineageRun| {
+    let is_wrapper = |run: &LineageRun| {
         run.facts.task.is_none()
             && SPARK_WRAPPER_COMMANDS.iter().any(|command| run.name.job.contains(command))
     };
-    let mut outer: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
-    for access in accesses.iter().filter(|access| is_outer(access.run) && access.write_kind().is_some()) {
+    let mut wrappers: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
+    for access in accesses.iter().filter(|access| is_wrapper(access.run) && access.write_kind().is_some()) {
         if let Some(application) = access.run.facts.parent {
-            outer.entry(application).or_default().push((access.from, access.to, access.run));
+            wrappers.entry(application).or_default().push((access.from, access.to, access.run));
         }
     }
     accesses.retain(|inner| {
         let Some(application) = inner.run.facts.parent else { return true };
-        let Some(commands) = outer.get(&application) else { return true };
-        let newest = commands[..commands.partition_point(|(from, ..)| *from <= inner.from)].last();
-        let is_within =
-            newest.is_some_and(|(_, to, run)| inner.to <= *to && run.facts.script == inner.run.facts.script);
-        !is_within || is_outer(inner.run)
+        let Some(commands) = wrappers.get(&application) else { return true };
+        let last_started = commands[..commands.partition_point(|(from, ..)| *from <= inner.from)].last();
+        let is_within = last_started
+            .is_some_and(|(_, to, run)| inner.to <= *to && run.facts.script == inner.run.facts.script);
+        !is_within || is_wrapper(inner.run)
     });
 }

@@ -17,6 +17,8 @@ pub(crate) fn condition_rows(condition: Json<'_>, dataset: &Dataset) -> RowSet {
     rows_with_depth_limit(condition, dataset, MAX_DEPTH)
 }
 
+/// Returns the rows of a condition, whose kind is recognized by its members. A condition that is nested
+/// deeper than `depth` matches all rows.
 fn rows_with_depth_limit(condition: Json<'_>, dataset: &Dataset, depth: usize) -> RowSet {
     let Some(depth) = depth.checked_sub(1) else { return RowSet::default() };
     let [locations, left, right, operator, comparison] =
@@ -38,6 +40,7 @@ fn union_of_rows<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<RowSet>) 
     items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(RowSet::union).unwrap_or_default()
 }
 
+/// Returns the rows of a `partition` condition: those that match all dimensions of any listed partition.
 pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
     union_of_rows(condition.field("partitions"), |partition| {
         let mut rows = RowSet::default();
@@ -51,6 +54,7 @@ pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
     })
 }
 
+/// Returns the rows of a `compare` condition between a field and a literal, in either order.
 fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<RowSet> {
     let pair =
         |field: Json<'_>, literal: Json<'_>| field.field("field").text().zip(literal.field("value").text());
@@ -66,6 +70,7 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
         "LESS_EQUAL_THAN" => (false, Included(&*value)),
         _ => return None,
     };
+    // `x > 5` and `5 < x` both select the rows above the bound.
     Some(if is_greater == is_mirrored {
         RowSet::rows_below(column, bound)
     } else {

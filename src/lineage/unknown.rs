@@ -47,12 +47,14 @@ impl<'a> UncertaintyCheck<'a> {
         })
     }
 
+    /// Returns whether a race of this run may have been missed in this window, because the run is excluded or
+    /// the runs that it overlapped are not all known.
     fn may_have_missed_race(&self, run: &LineageRun) -> bool {
-        let has_news = self.updated_runs.contains(&run.name.key);
+        let is_updated = self.updated_runs.contains(&run.name.key);
         if run.timestamp_problem().is_some() {
             let may_be_running =
                 !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_INCOMPLETE_DURATION;
-            return has_news || may_be_running;
+            return is_updated || may_be_running;
         }
         // The run's change may have started in an upstream task. The runs that overlapped that task are only
         // retained if the workflow is valid.
@@ -60,8 +62,8 @@ impl<'a> UncertaintyCheck<'a> {
             run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
                 && self.runs.parent(run).is_some_and(|workflow| workflow.timestamp_problem().is_some())
         };
-        let lacks_past = run.start_time().is_none_or(|start| start < self.forgotten_until);
-        has_news && run.observed_range().is_some() && (lacks_past || lacks_workflow())
+        let may_overlap_evicted_runs = run.start_time().is_none_or(|start| start < self.forgotten_until);
+        is_updated && run.observed_range().is_some() && (may_overlap_evicted_runs || lacks_workflow())
     }
 
     /// Returns the data sets on which a current run may overlap a run that is excluded from detection.
@@ -91,6 +93,7 @@ impl<'a> UncertaintyCheck<'a> {
                 let overlaps =
                     |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start_time() <= Some(*end));
                 let overlaps_writer = overlaps(true);
+                // Two readers do not race, so an excluded reader matters only to a writer.
                 if overlaps_writer || (mention.write.is_some() && overlaps(false)) {
                     shared.push(dataset);
                 }

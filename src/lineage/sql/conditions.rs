@@ -31,6 +31,8 @@ pub(super) fn selected_rows(
     matching_rows(&table.relation, has_others || !table.joins.is_empty(), condition)
 }
 
+/// Returns the hashed name of a plain table and the rows that match a condition. `has_others` is true if the
+/// statement also names other tables.
 pub(super) fn matching_rows(
     table: &TableFactor,
     has_others: bool,
@@ -65,6 +67,7 @@ pub(super) fn partition_rows(conditions: Option<&Vec<Expr>>) -> RowSet {
 pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
     let columns: Vec<Option<NameHash>> =
         insert.columns.iter().map(|column| hash_table_name(column).pop()).collect();
+    // Returns the constraints that one row of values puts on the columns.
     let row = |values: &mut dyn Iterator<Item = &Expr>| {
         let known = columns
             .iter()
@@ -79,6 +82,7 @@ pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
             .map(|values| row(&mut values.content.iter()))
             .reduce(RowSet::union)
             .unwrap_or_default(),
+        // After a wildcard, the values can no longer be matched to columns by position.
         Some(SetExpr::Select(select)) => row(&mut select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
             _ => None,
@@ -95,6 +99,8 @@ struct ColumnResolver {
 }
 
 impl ColumnResolver {
+    /// Returns the rows that a condition may match. The default, all rows, is the answer for a condition that
+    /// is unsupported or nested deeper than `depth`.
     fn rows_matching(&self, condition: &Expr, depth: usize) -> RowSet {
         use BinaryOperator::{And, Eq, GtEq, LtEq, Or};
         let Some(depth) = depth.checked_sub(1) else { return RowSet::default() };
@@ -119,6 +125,8 @@ impl ColumnResolver {
         }
     }
 
+    /// Returns the rows that a comparison matches. It is marked as unread if a parameter, template or
+    /// expression prevents its evaluation.
     fn comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
         let rows = self.constant_comparison_rows(left, operator, right);
         let is_plain = [left, right].into_iter().all(|side| {
@@ -128,6 +136,8 @@ impl ColumnResolver {
         if rows.is_all_rows() && !is_plain { RowSet::unread() } else { rows }
     }
 
+    /// Returns the rows that match `column OP constant` or its mirror image, `constant OP column`. Any other
+    /// comparison matches all rows.
     fn constant_comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
         use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
         let plain = self.resolve_column(left).zip(constant_text(right));
@@ -146,6 +156,7 @@ impl ColumnResolver {
         }
     }
 
+    /// Returns the name of the column that an expression refers to, if it certainly belongs to this table.
     fn resolve_column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
             Expr::Identifier(name) if !self.has_others => Some(NameHash::hash_case_insensitive(&name.value)),
@@ -159,6 +170,7 @@ impl ColumnResolver {
     }
 }
 
+/// Returns the text of a literal, looking through parentheses, casts and one minus sign.
 fn constant_text(mut expression: &Expr) -> Option<String> {
     let mut sign = "";
     for _ in 0..MAX_DEPTH {

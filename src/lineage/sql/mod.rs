@@ -69,18 +69,21 @@ pub(crate) struct TableEffect {
 }
 
 impl TableEffect {
-    /// Adds a later write.
+    /// Adds a later write, and combines it with the earlier ones into one kind of write and one set of rows.
     pub(crate) fn add_write(&mut self, how: WriteKind, rows: RowSet) {
         use WriteKind::{Append, Change, Delete, Replace, Unknown};
         let Some((earlier, before)) = self.write.take() else {
             self.write = Some((how, rows));
             return;
         };
+        // Between two appends, a reader sees only complete rows. Any other pair exposes an intermediate
+        // state.
         self.is_stepwise |= (earlier, how) != (Append, Append);
         self.write = Some(match (earlier, how) {
             (Unknown, _) | (_, Unknown) => (Unknown, RowSet::default()),
             (Delete | Replace, Append | Change) => (Replace, before.with_reinserted_rows(rows)),
             (Append, Delete) => (Replace, before.union(rows)),
+            // The kinds are ordered from the least to the most destructive.
             (Append | Change | Delete | Replace, _) => (earlier.max(how), before.union(rows)),
         });
     }
@@ -106,7 +109,7 @@ impl SqlEffects {
     /// length from `bytes_left`.
     pub(crate) fn parse_sql(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
         if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
-            return Self::default();
+            return Self::default(); // The default is marked as not fully parsed.
         }
         let datasets: BTreeSet<Vec<NameHash>> =
             datasets.iter().map(|name| tokens::hash_name_parts(name).collect()).collect();
@@ -118,7 +121,7 @@ impl SqlEffects {
         own.or_else(|| read_as(&GenericDialect)).unwrap_or_default()
     }
 
-    /// Makes unread comparisons match all rows before rules 4.
+    /// Before rules 4, makes the comparisons that could not be evaluated match all rows.
     pub(crate) fn under_rules(mut self, version: RulesVersion) -> Self {
         if version < RulesVersion::Four {
             for (_, effect) in &mut self.tables {
@@ -129,17 +132,20 @@ impl SqlEffects {
         self
     }
 
+    /// Analyzes the statements in order. Returns `None` if any of them cannot be parsed or analyzed.
     fn parse_with_dialect(
         sql: &str,
         dialect: &dyn Dialect,
         datasets: &BTreeSet<Vec<NameHash>>,
     ) -> Option<Self> {
         let tokens = tokens::normalize_tokens(Tokenizer::new(dialect, sql).tokenize().ok()?);
-        let mut seen = BTreeSet::new();
-        let namesakes =
-            datasets.iter().filter_map(|name| name.last().copied()).filter(|table| !seen.insert(*table));
+        let mut table_names = BTreeSet::new();
+        let repeated_names = datasets
+            .iter()
+            .filter_map(|name| name.last().copied())
+            .filter(|table| !table_names.insert(*table));
         let mut analyzer =
-            StatementAnalyzer { ambiguous_names: namesakes.collect(), ..StatementAnalyzer::default() };
+            StatementAnalyzer { ambiguous_names: repeated_names.collect(), ..StatementAnalyzer::default() };
         for statement in tokens.split(|token| *token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
         {
             analyzer.analyze_statement(statement, dialect)?;
@@ -154,6 +160,7 @@ impl SqlEffects {
     pub(crate) fn join<'a>(scripts: impl Iterator<Item = &'a Self>) -> Self {
         let mut tables: Vec<TableState> = Vec::new();
         for script in scripts {
+            // If any script is unparsed, or there are too many tables, the whole counts as unparsed.
             if !script.is_fully_parsed || tables.len() > MAX_TABLES {
                 return Self::default();
             }
@@ -169,6 +176,7 @@ impl SqlEffects {
                 };
                 table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::union);
                 if let Some((how, rows)) = effect.write.clone() {
+                    // The effect lists only the reads that precede the last write.
                     table.effect.read.clone_from(&table.read);
                     table.effect.is_atomic = false;
                     table.effect.is_stepwise |= effect.is_stepwise;
@@ -221,10 +229,13 @@ struct TableState {
 }
 
 impl TableState {
+    /// Returns the table's name and final effect.
     fn finish(mut self) -> (Vec<NameHash>, TableEffect) {
+        // Each write has already recorded the reads before it.
         if self.effect.write.is_none() {
             self.effect.read = self.read;
         }
+        // A lock lasts only as long as its transaction.
         self.effect.is_locked &= self.effect.is_atomic;
         (self.name, self.effect)
     }
@@ -232,6 +243,7 @@ impl TableState {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the parser's enums have hundreds of variants")]
 impl StatementAnalyzer {
+    /// Records the reads, writes and locks of one statement. Returns `None` if it cannot be analyzed.
     fn analyze_statement(&mut self, tokens: &[Token], dialect: &dyn Dialect) -> Option<()> {
         use Keyword as K;
         let first = keyword(tokens.first()?);
@@ -246,12 +258,13 @@ impl StatementAnalyzer {
         if parser.peek_token_ref().token != Token::EOF {
             return None; // The parser understood only the start of the statement.
         }
+
         self.condition = tokens::hash_condition(tokens);
         self.is_serial |= tokens.iter().any(|token| {
             matches!(token, Token::Word(word)
                 if word.keyword == K::SERIALIZABLE || word.value.eq_ignore_ascii_case("pg_advisory_xact_lock"))
         });
-        let locks =
+        let is_for_update =
             tokens.windows(2).any(|pair| keyword(&pair[0]) == K::FOR && keyword(&pair[1]) == K::UPDATE);
         let query = match &statement {
             Statement::Query(query) => Some(query),
@@ -263,11 +276,13 @@ impl StatementAnalyzer {
         let mut narrowed = query.and_then(|query| queried_table_and_rows(query));
         for name in tokens::from_clause_names(tokens) {
             let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
-            self.record_table_read(name, rows.unwrap_or_default(), locks)?;
+            self.record_table_read(name, rows.unwrap_or_default(), is_for_update)?;
         }
         self.record_writes(&statement)
     }
 
+    /// Records a statement's writes, table locks and transaction boundaries. Returns `None` if its effect
+    /// cannot be determined.
     fn record_writes(&mut self, statement: &Statement) -> Option<()> {
         match statement {
             Statement::Query(query) => self.record_query_writes(query)?,
@@ -280,16 +295,19 @@ impl StatementAnalyzer {
                 self.record_table_write(WriteKind::Delete, name, rows)?;
             }
             Statement::Merge(merge) => {
-                let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
+                let has_other_tables = true; // The source of the merge.
+                let (name, rows) = matching_rows(&merge.table, has_other_tables, Some(&merge.on))?;
                 // Two concurrent merges may both find that a row is missing.
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
-                    self.record_table_read(name.clone(), rows.clone(), false)?;
+                    let locks = false;
+                    self.record_table_read(name.clone(), rows.clone(), locks)?;
                 }
                 self.record_table_write(WriteKind::Change, name, rows)?;
             }
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
-                    self.table_state_mut(hash_table_name(&table.name), true)?;
+                    let locks = true; // `TRUNCATE` takes an exclusive lock.
+                    self.table_state_mut(hash_table_name(&table.name), locks)?;
                     let rows = partition_rows(truncate.partitions.as_ref());
                     self.record_table_write(WriteKind::Delete, hash_table_name(&table.name), rows)?;
                 }
@@ -299,6 +317,7 @@ impl StatementAnalyzer {
                     self.record_write_of_all_rows(WriteKind::Delete, name)?;
                 }
             }
+            // A temporary table is private, and `IF NOT EXISTS` leaves an existing table as it is.
             Statement::CreateTable(create) if !create.temporary && !create.if_not_exists => {
                 self.record_write_of_all_rows(WriteKind::Replace, &create.name)?;
             }
@@ -309,10 +328,11 @@ impl StatementAnalyzer {
             Statement::AlterTable(alter) => self.record_write_of_all_rows(WriteKind::Unknown, &alter.name)?,
             Statement::Lock(lock) => {
                 use LockTableMode::{AccessExclusive, Exclusive, ShareRowExclusive};
-                let excludes =
+                // Without a mode, `LOCK TABLE` takes the strongest lock.
+                let excludes_writers =
                     matches!(lock.lock_mode, None | Some(ShareRowExclusive | Exclusive | AccessExclusive));
                 for table in &lock.tables {
-                    self.table_state_mut(hash_table_name(&table.name), excludes)?;
+                    self.table_state_mut(hash_table_name(&table.name), excludes_writers)?;
                 }
             }
             Statement::StartTransaction { statements, .. } if statements.is_empty() => {
@@ -362,6 +382,7 @@ impl StatementAnalyzer {
         self.record_table_write(WriteKind::Change, name, rows)
     }
 
+    /// Records an `INSERT` as a replacement (`OVERWRITE`), an append, or an in-place change (an upsert).
     fn record_insert(&mut self, insert: &Insert) -> Option<()> {
         let TableObject::TableName(name) = &insert.table else { return None };
         let rows = partition_rows(insert.partitioned.as_ref());
@@ -406,7 +427,9 @@ impl StatementAnalyzer {
 
     /// Returns the analysis state of the named table, creating it if needed. `locks` is whether this access
     /// locks the table. It only has an effect on the table's first access.
+    /// Returns `None` if there are too many tables.
     fn table_state_mut(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
+        // Qualifiers may be omitted, unless several of the run's data sets share the table's name.
         let is_unique = !self.ambiguous_names.contains(name.last()?);
         let is_same_table =
             |table: &TableState| table.name == name || (is_unique && may_be_same_table(&table.name, &name));

@@ -37,17 +37,17 @@ pub(super) fn hash_name_parts(name: &str) -> impl Iterator<Item = NameHash> {
 pub(super) fn normalize_tokens(tokens: Vec<Token>) -> Vec<Token> {
     let mut cleaned = Vec::new();
     for token in tokens {
-        let is_s = matches!(&token, Token::Word(word) if word.value == "s");
-        let before = match cleaned.as_slice() {
+        let is_letter_s = matches!(&token, Token::Word(word) if word.value == "s");
+        let parameter_start = match cleaned.as_slice() {
             [before @ .., Token::Mod] | [before @ .., Token::Mod, Token::LParen, _, Token::RParen]
-                if is_s =>
+                if is_letter_s =>
             {
                 Some(before.len())
             }
             _ => None,
         };
-        if let Some(before) = before {
-            cleaned.truncate(before);
+        if let Some(start) = parameter_start {
+            cleaned.truncate(start);
             cleaned.push(Token::Placeholder("?".to_owned()));
         } else if !matches!(token, Token::Whitespace(_)) {
             cleaned.push(token);
@@ -62,17 +62,19 @@ pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
     let mut names = Vec::new();
     let mut is_in_from = false;
+    // The value of `is_in_from` outside each open parenthesis.
     let mut outer = Vec::new();
     for (index, token) in statement.iter().enumerate() {
         let follows = |word| index > 0 && keyword(&statement[index - 1]) == word;
         let word = keyword(token);
-        let opens =
+        // `DELETE FROM` names a table that is written, and `IS DISTINCT FROM` is a comparison.
+        let introduces_table =
             [K::FROM, K::JOIN, K::USING].contains(&word) && !follows(K::DELETE) && !follows(K::DISTINCT);
         if *token == Token::LParen {
             outer.push(std::mem::take(&mut is_in_from));
         } else if *token == Token::RParen {
             is_in_from = outer.pop().unwrap_or(false);
-        } else if opens || (is_in_from && (*token == Token::Comma || word == K::ONLY)) {
+        } else if introduces_table || (is_in_from && (*token == Token::Comma || word == K::ONLY)) {
             is_in_from = true;
             names.push(parse_leading_name(&statement[index + 1..]));
         } else if [K::WHERE, K::GROUP, K::ORDER, K::SELECT, K::SET, K::RETURNING].contains(&word) {
@@ -92,7 +94,9 @@ pub(super) fn hash_condition(statement: &[Token]) -> Option<NameHash> {
     let mut depth = 0_i32;
     for (index, token) in statement.iter().enumerate() {
         depth += depth_change(token);
+        // Keywords in subqueries, or anywhere in a `MERGE`, do not delimit the clause.
         let word = if depth == 0 && !is_merge { keyword(token) } else { K::NoKeyword };
+        // The clause starts at 0 until its `WHERE` is found.
         if clause.start == 0 && word == K::WHERE {
             clause.start = index;
         } else if clause.start > 0 && [K::GROUP, K::ORDER, K::RETURNING].contains(&word) {
@@ -107,6 +111,7 @@ pub(super) fn hash_condition(statement: &[Token]) -> Option<NameHash> {
     (!has_parameters).then(|| NameHash::hash_case_insensitive(&text))
 }
 
+/// Returns the hashed parts of the dotted name at the start of `tokens`, or nothing if there is none.
 fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
     let mut name = Vec::new();
     // Server, database, schema and table.
@@ -122,6 +127,7 @@ fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
 
 /// Simplifies a statement for the parser by emptying its subqueries and, if it is too long, its value lists.
 /// Neither step changes the kind of write that the statement performs.
+/// Returns `None` if the result is unbalanced, or still too large or too deep to parse safely.
 pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
     let mut kept = Vec::new();
@@ -133,12 +139,14 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
         if *token == Token::LParen
             && next.is_some_and(|next| [Keyword::SELECT, Keyword::WITH].contains(&keyword(next)))
         {
+            // Replace the subquery with `(SELECT NULL)`.
             kept.extend([Token::LParen, Token::make_keyword("SELECT"), null(), Token::RParen]);
             rest = skip_parenthesized_group(rest)?;
         } else if is_long
             && [Keyword::VALUES, Keyword::IN].contains(&keyword(token))
             && next == Some(&Token::LParen)
         {
+            // Replace the list with `(NULL)`, and drop any further rows of `VALUES`.
             kept.extend([token.clone(), Token::LParen, null(), Token::RParen]);
             rest = skip_parenthesized_group(after)?;
             while keyword(token) == Keyword::VALUES && matches!(rest, [Token::Comma, Token::LParen, ..]) {
@@ -171,8 +179,10 @@ fn are_joins_within_limits(tokens: &[Token]) -> bool {
     for (before, token) in tokens.iter().zip(tokens.iter().skip(1)) {
         depth += depth_change(token);
         open.retain(|(own, _)| *own <= depth);
+        // In these positions, `ON` or `USING` is an identifier, not the start of a condition.
         let is_name = *before == Token::Period || [K::JOIN, K::AS].contains(&keyword(before));
         if [K::JOIN, K::STRAIGHT_JOIN, K::APPLY].contains(&keyword(token)) {
+            // A `CROSS JOIN` has no condition, so the next join closes it.
             open.pop_if(|last| *last == (depth, true));
             open.push((depth, keyword(before) == K::CROSS));
             joins += 1;
