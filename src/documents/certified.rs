@@ -113,7 +113,8 @@ impl<T: QuorumDocument> Certified<T> {
         let mut first_error = None;
         let mut signed_epoch = None;
         for committee in committees {
-            // Epochs often share their keys, so each attempt would verify all signatures again.
+            // Epochs often share their keys, so each attempt would verify all signatures again. Once an
+            // attempt has revealed the document's epoch, only that epoch's committee is tried.
             if signed_epoch.is_some_and(|epoch| epoch != committee.epoch()) {
                 continue;
             }
@@ -127,6 +128,7 @@ impl<T: QuorumDocument> Certified<T> {
                 }
             }
         }
+        // Without any committee, there is no key whose signature could count.
         Err(first_error.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
     }
 

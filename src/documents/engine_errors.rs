@@ -95,6 +95,7 @@ impl EngineErrorReport {
                 "a report must have format version 1, and at most {MAX_REPORTED_ERRORS} errors of {MAX_ERROR_BYTES} bytes"
             )));
         }
+        // The signer may be any agent of a target that the report names.
         let keys: BTreeMap<KeyId, &PublicKey> =
             report.errors.keys().filter_map(&agents).flatten().map(|key| (key.id(), key)).collect();
         let signed = envelope.verify(ENGINE_ERRORS_TYPE, keys.into_values(), 1)?;

@@ -88,7 +88,8 @@ impl fmt::Display for Interval {
         if self.low == self.high {
             return write!(f, "{}", self.low);
         }
-        // A bucket starts one billionth above its exclusive lower bound. Display the bound itself.
+        // A bucket starts one billionth above its exclusive lower bound, so a value that ends in such a
+        // billionth is taken to be one. Display the bound itself.
         let is_exclusive = self.low.as_nanos().rem_euclid(1_000) == 1;
         let low = self.low.minus(Quantity::from_nanos(is_exclusive.into()));
         match (self.is_unbounded_below(), self.is_unbounded_above()) {
@@ -253,9 +254,9 @@ impl fmt::Display for Finding {
         if let Some(claim) = &self.claim {
             write!(f, " {claim}")?;
         }
-        let (seen, against) = match (self.observed, self.against) {
-            (Some(seen), Some(against)) => (seen, against),
-            (Some(seen), None) => return write!(f, " {seen}"),
+        let (observed, against) = match (self.observed, self.against) {
+            (Some(observed), Some(against)) => (observed, against),
+            (Some(observed), None) => return write!(f, " {observed}"),
             (None, Some(against)) => return write!(f, " against {against}"),
             (None, None) => return Ok(()),
         };
@@ -263,19 +264,20 @@ impl fmt::Display for Finding {
             Symptom::Novelty => {
                 write!(
                     f,
-                    " {seen} while the mean of the last 300 values is {against}; this combination of \
+                    " {observed} while the mean of the last 300 values is {against}; this combination of \
                          value and mean has not occurred before"
                 )
             }
-            Symptom::Holt | Symptom::Outlier => write!(f, " {seen} where {against} was predicted"),
-            Symptom::Range => write!(f, " {seen}, beyond the previous extreme of {against}"),
-            Symptom::LevelShift => write!(f, " {seen}; the previous level was {against}"),
+            Symptom::Holt | Symptom::Outlier => write!(f, " {observed} where {against} was predicted"),
+            Symptom::Range => write!(f, " {observed}, beyond the previous extreme of {against}"),
+            Symptom::LevelShift => write!(f, " {observed}; the previous level was {against}"),
             Symptom::BurnRate => {
-                write!(f, " {seen} times the rate that the error budget allows (threshold: {against})")
+                write!(f, " {observed} times the rate that the error budget allows (threshold: {against})")
             }
-            Symptom::Capacity if against == Quantity::ZERO => write!(f, " {seen}"),
-            Symptom::Limit => write!(f, " reached in {seen} s (threshold: {against} s)"),
-            Symptom::Stall => write!(f, " for {seen} s (usually at most {against} s)"),
+            // For this symptom, zero means that there is no value to compare with.
+            Symptom::Capacity if against == Quantity::ZERO => write!(f, " {observed}"),
+            Symptom::Limit => write!(f, " reached in {observed} s (threshold: {against} s)"),
+            Symptom::Stall => write!(f, " for {observed} s (usually at most {against} s)"),
             Symptom::Threshold
             | Symptom::Absence
             | Symptom::Disputed
@@ -285,7 +287,7 @@ impl fmt::Display for Finding {
             | Symptom::Expression
             | Symptom::Blind
             | Symptom::Contradicted
-            | Symptom::Withheld => write!(f, " {seen}, compared with {against}"),
+            | Symptom::Withheld => write!(f, " {observed}, compared with {against}"),
         }
     }
 }

@@ -96,6 +96,7 @@ impl BorshSerialize for Genesis {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { rules, parameters, targets, sources, .. } = self;
         (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)?;
+        // Relays and governance exist only from rules 3 on. Earlier encodings end here.
         if rules.authenticates_by_key() {
             BorshSerialize::serialize(&(&self.relays, &self.governance), writer)
         } else {
@@ -109,6 +110,7 @@ impl BorshDeserialize for Genesis {
         let (rules, mut reader) = Rules::read(reader)?;
         let (parameters, targets, sources) = BorshDeserialize::deserialize_reader(&mut reader)?;
         let policies = Vec::deserialize_reader(&mut reader)?;
+        // Relays and governance are encoded only from rules 3 on.
         let (relays, governance) = if rules.authenticates_by_key() {
             BorshDeserialize::deserialize_reader(&mut reader)?
         } else {
@@ -268,6 +270,8 @@ pub enum GenesisError {
     Policy { name: String, why: &'static str },
 }
 
+/// Validates the number and order of the targets, that each shard fits into a head, and each target's
+/// settings.
 fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     if targets.len() > MAX_TARGETS {
         return Err(GenesisError::TooMany { what: "targets", got: targets.len(), most: MAX_TARGETS });
@@ -295,6 +299,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
             return Err(refused("target labels and `mode` need rules 2, but this cluster uses rules 1"));
         }
         check_target_limits(&target.kind).map_err(refused)?;
+        // A member also has its pattern's label, whose key is otherwise invalid.
         if rules.has_patterns() && target.pattern().is_some() {
             check_member_labels(target).map_err(refused)?;
         } else {
@@ -303,6 +308,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if !(1..=MAX_PLANS_PER_HOUR).contains(&target.plans_per_hour) {
             return Err(refused("plans_per_hour must be 1 to 3600"));
         }
+        // The plan that started a longer cooldown would already be dropped from the history.
         if target.cooldown > PLAN_HISTORY_RETENTION {
             return Err(refused("cooldown must be at most 1 hour"));
         }
@@ -325,7 +331,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
 /// targets are appended.
 fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     let Some([earlier, later]) = targets.windows(2).find(|pair| pair[0].id >= pair[1].id) else {
-        return Ok(());
+        return Ok(()); // Strictly sorted names are also unique.
     };
     let names: BTreeSet<&TargetId> = targets.iter().map(|target| &target.id).collect();
     if rules.reconfigures_within_an_epoch() && names.len() == targets.len() {
@@ -375,6 +381,8 @@ const DEFAULT_GRACE_PERIOD: Millis = Millis::from_secs(6);
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 
 impl Parameters {
+    /// Returns the default parameters of these rules for a window length. From rules 2 on, the grace period
+    /// is fixed instead of a fraction of the window, and the deadline grows with it if necessary.
     #[must_use]
     pub fn defaults_for_rules(rules: Rules, window: Millis) -> Self {
         let of_rules_1 = Self::for_window(window);
@@ -418,12 +426,12 @@ impl Parameters {
 
     /// Checks that the parameters are in range and consistent with each other.
     pub fn check(&self) -> Result<(), GenesisError> {
-        let finality = self.grace.plus(self.settle);
+        let settled_after = self.grace.plus(self.settle);
         let bounds = [
             (self.window > Millis::ZERO, "window must not be zero"),
             (self.grace <= self.window, "grace must be at most one window"),
             (
-                self.deadline >= finality.plus(self.window),
+                self.deadline >= settled_after.plus(self.window),
                 "deadline must be at least grace + settle + window",
             ),
             (self.activation_limit >= self.window, "activation_limit must be at least one window"),

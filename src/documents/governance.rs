@@ -113,6 +113,7 @@ impl Schedule {
         let attributes =
             [("name".to_owned(), AttributeValue::Text(self.calendar.clone()))].into_iter().collect();
         let selector = Selector { source: None, name: CALENDAR_SERIES.to_owned(), attributes };
+        // The condition starts at the value 1 and ends at 0 for `during`, and the reverse for `outside`.
         let (side, enter, leave) =
             if self.is_during { (ThresholdSide::Above, 1, 0) } else { (ThresholdSide::Below, 0, 1) };
         let enter = Quantity::from_u64(enter);
@@ -147,6 +148,7 @@ impl Policy {
             return None;
         }
         let (_, AttributeValue::Text(calendar)) = selector.attributes.iter().next()? else { return None };
+        // The policy has a calendar condition only if it is exactly what one of the two schedules produces.
         let schedules = [true, false].map(|is_during| Schedule { calendar: calendar.clone(), is_during });
         schedules
             .into_iter()
@@ -286,6 +288,7 @@ impl Governance {
         policies: &[Policy],
         keys: impl Iterator<Item = Digest>,
     ) -> Result<(), GovernanceError> {
+        // `ha_labels` is a key of the `[cycle]` table.
         self.check_ha_labels(rules).map_err(|why| error("cycle", "", why))?;
         if !rules.accepts_proposals() && !self.is_default() {
             let why = "they need rules 3: see docs/upgrade.md";
@@ -318,6 +321,7 @@ impl Governance {
         for (name, calendar) in &self.calendars {
             check_name(name).map_err(|why| error("calendar", name, why))?;
             calendar.check().map_err(|why| error("calendar", name, why))?;
+            // Calendars in one time zone must agree on its offsets.
             let same_zone = zones.insert(&calendar.zone.name, &calendar.zone);
             if same_zone.is_some_and(|other| *other != calendar.zone) {
                 return Err(error("calendar", name, "another calendar has other offsets for its time zone"));
@@ -333,6 +337,7 @@ impl Governance {
         policies: &[Policy],
         other_keys: impl Iterator<Item = Digest>,
     ) -> Result<(), GovernanceError> {
+        // Return early to avoid collecting the keys of all agents.
         if self.proposers.is_empty() {
             return Ok(());
         }
@@ -363,14 +368,15 @@ impl Governance {
                 return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
             }
         }
-        let acts = |name: &&String| {
+        // A brake's policies follow the schedule of their goal, and cannot have their own.
+        let has_own_action = |name: &&String| {
             policies.iter().any(|policy| {
                 policy.name == **name
                     && policy.action.is_some()
                     && !matches!(policy.condition, Condition::Brake { .. })
             })
         };
-        if let Some(name) = self.schedules.keys().find(|name| !acts(name)) {
+        if let Some(name) = self.schedules.keys().find(|name| !has_own_action(name)) {
             return Err(error("policy", name, "it has a schedule, but no action"));
         }
         Ok(())

@@ -242,6 +242,7 @@ impl UnconfirmedSources {
         if fits_in_header(&sources) {
             return Self::Of(sources);
         }
+        // The bitmap needs rules 3, and must itself fit into the header.
         if !rules.partial_values_are_bounds() || named.len() > 8 * MAX_SOURCE_BITMAP_BYTES {
             return Self::Anybody;
         }
@@ -258,6 +259,7 @@ impl UnconfirmedSources {
     pub fn resolve_bitmap(&self, named: &BTreeSet<&SourceId>) -> Self {
         match self {
             Self::Marked { named: digest, bits } if *digest == Digest::of_value(named) => {
+                // A bitmap that is too short leaves the remaining sources unconfirmed.
                 let is_marked =
                     |index: usize| bits.get(index / 8).is_none_or(|byte| byte >> (index % 8) & 1 == 1);
                 let marked = named.iter().enumerate().filter(|(index, _)| is_marked(*index));
@@ -289,6 +291,8 @@ impl MissedSources {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
         let unheard = match &self.unheard {
             UnconfirmedSources::Nobody => Vec::new(),
+            // The list omits sources that no policy names, so an empty one means that only those are
+            // affected.
             UnconfirmedSources::Of(sources) if sources.is_empty() => {
                 vec!["whether sources are silent that no policy names".to_owned()]
             }
@@ -330,6 +334,7 @@ impl MissedSamples {
             sources.unheard = UnconfirmedSources::Anybody;
         }
         let missed = Self::Of(sources);
+        // Here, the value can only be invalid because its lists are too large for the header.
         if missed.is_valid_under(Rules::NEWEST) { missed } else { Self::Anything }
     }
 
@@ -344,11 +349,13 @@ impl MissedSamples {
                     UnconfirmedSources::Nobody | UnconfirmedSources::Anybody => true,
                     UnconfirmedSources::Of(unheard) => fits_in_header(unheard),
                     UnconfirmedSources::Marked { bits, .. } => {
+                        // A bitmap needs rules 3, and takes the space of both lists of names.
                         rules.partial_values_are_bounds()
                             && sources.named.is_empty()
                             && bits.len() <= MAX_SOURCE_BITMAP_BYTES
                     }
                 };
+                // An empty list must be encoded as `Nothing`.
                 rules.reports_name_missed_sources()
                     && *sources != MissedSources::default()
                     && fits
@@ -392,13 +399,14 @@ impl BorshSerialize for ReportHeader {
 
 impl BorshDeserialize for ReportHeader {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let (replica, window, mut next): (_, _, u8) = BorshDeserialize::deserialize_reader(reader)?;
+        // The byte after the window is either `SELECTION_TAG`, or already the variant tag of `missed`.
+        let (replica, window, mut tag): (_, _, u8) = BorshDeserialize::deserialize_reader(reader)?;
         let mut selection = None;
-        if next == SELECTION_TAG {
+        if tag == SELECTION_TAG {
             selection = Some(Digest::deserialize_reader(reader)?);
-            next = u8::deserialize_reader(reader)?;
+            tag = u8::deserialize_reader(reader)?;
         }
-        let missed = borsh::de::EnumExt::deserialize_variant(reader, next)?;
+        let missed = borsh::de::EnumExt::deserialize_variant(reader, tag)?;
         let (signed_at, body) = BorshDeserialize::deserialize_reader(reader)?;
         Ok(Self { replica, window, selection, missed, signed_at, body })
     }

@@ -110,6 +110,7 @@ impl Pattern {
     /// Returns the member for the object with this name in the engine, which was first found in `state`.
     pub fn member(&self, name: &[String], state: DesiredState) -> Result<Target, MemberError> {
         let kind = match (&self.pool, state) {
+            // The state must suit the pattern: a size for pools, and running or paused for switches.
             (Some(pool), DesiredState::Slots { slots }) => pool.for_size(slots),
             (None, DesiredState::Running {}) => Some(TargetKind::Switch { initially_paused: false }),
             (None, DesiredState::Paused {}) => Some(TargetKind::Switch { initially_paused: true }),
@@ -140,11 +141,13 @@ impl Pattern {
         })
     }
 
+    /// Builds a member with the pattern's settings. Its labels are the parts of its name in the engine, its
+    /// name in the metrics if that differs, and the pattern's name.
     fn build_target(&self, id: TargetId, name: &[String], kind: TargetKind) -> Target {
-        let own = self.objects.labels().iter().copied().zip(name.iter().cloned());
-        let in_metrics =
+        let name_labels = self.objects.labels().iter().copied().zip(name.iter().cloned());
+        let metric_label =
             self.objects.metric_label().and_then(|label| label.for_target(self.base(), &id, name));
-        let labels = own.chain(in_metrics).chain([(PATTERN_LABEL, self.name().to_owned())]);
+        let labels = name_labels.chain(metric_label).chain([(PATTERN_LABEL, self.name().to_owned())]);
         Target {
             id,
             kind,
@@ -163,15 +166,15 @@ impl Pattern {
         self.names.check().map_err(|_| {
             "`target` and `except` may contain only a-z A-Z 0-9 . _ - / : *, and at most 16 exceptions may have a `*`"
         })?;
-        let is_prefix = self.name().strip_suffix('*').is_some_and(|prefix| !prefix.contains('*'));
-        let is_of_kind = self
+        let is_prefix_and_star = self.name().strip_suffix('*').is_some_and(|prefix| !prefix.contains('*'));
+        let has_kind_segment = self
             .base()
             .split_once('/')
             .is_some_and(|(first, kind)| !first.is_empty() && kind == self.objects.segment());
-        let members = 1..=u32::try_from(MAX_INSTANCES).unwrap_or(u32::MAX);
+        let allowed_members = 1..=u32::try_from(MAX_INSTANCES).unwrap_or(u32::MAX);
         let rules = [
             (
-                is_prefix && is_of_kind && self.name().len() <= MAX_NAME_BYTES,
+                is_prefix_and_star && has_kind_segment && self.name().len() <= MAX_NAME_BYTES,
                 "`target` must be a fixed start of at most 99 characters and one `*`, such as \"airflow/dag/team_*\"",
             ),
             (
@@ -183,7 +186,7 @@ impl Pattern {
                 self.pool.as_ref().is_none_or(PoolLimits::is_well_formed),
                 "`ceiling` must be at least 1, and formulas may read only `initial`",
             ),
-            (members.contains(&self.max_members), "`max_members` must be 1 to 20000"),
+            (allowed_members.contains(&self.max_members), "`max_members` must be 1 to 20000"),
             (
                 (1..=self.max_members).contains(&self.max_changing),
                 "`max_changing` must be from 1 to `max_members`",

@@ -104,6 +104,7 @@ impl fmt::Display for DesiredState {
             Self::Slots { slots } => write!(f, "{slots} slots"),
             Self::Paused {} => f.write_str("paused"),
             Self::Running {} => f.write_str("running"),
+            // An empty period is the state before the first retry.
             Self::Retried { after, until } if until <= after => f.write_str("nothing retried"),
             Self::Retried { after, until } => {
                 write!(f, "retry of failures from {} to {} (Unix ms)", after.as_millis(), until.as_millis())

@@ -176,9 +176,10 @@ impl Policy {
     /// Returns the selectors of all series that the policy reads.
     #[must_use]
     pub fn selectors(&self) -> Vec<&Selector> {
-        let further = self.condition.additional_indicators();
-        let read = std::iter::once(&self.indicator).chain(further).map(|indicator| &indicator.selector);
-        let added_up = match &self.condition {
+        let additional = self.condition.additional_indicators();
+        let read = std::iter::once(&self.indicator).chain(additional).map(|indicator| &indicator.selector);
+        // A conservation check reads these two without an indicator.
+        let conserved = match &self.condition {
             Condition::Conservation { outflow, stock, .. } => vec![outflow, stock],
             Condition::Threshold { .. }
             | Condition::Absence { .. }
@@ -190,7 +191,7 @@ impl Policy {
             | Condition::Failing(_)
             | Condition::Expression { .. } => Vec::new(),
         };
-        read.chain(added_up).collect()
+        read.chain(conserved).collect()
     }
 
     /// Returns an error message if the policy has a setting that needs newer rules than `rules`.
@@ -276,7 +277,7 @@ impl Policy {
     /// Returns whether the policy's plans are evaluated by checking that its symptom ends.
     #[must_use]
     pub fn evaluates_plan_effects(&self) -> bool {
-        let by_symptom = match &self.condition {
+        let symptom_can_end = match &self.condition {
             // No action ends a calendar's period.
             Condition::Threshold { .. } if self.calendar_condition().is_some() => false,
 
@@ -298,7 +299,7 @@ impl Policy {
             return false; // A notification does not end a symptom.
         }
         match action.controls.judged {
-            SuccessCriterion::BySymptom => by_symptom,
+            SuccessCriterion::BySymptom => symptom_can_end,
             SuccessCriterion::ByNothing => false,
         }
     }

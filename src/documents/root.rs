@@ -146,7 +146,7 @@ impl Root {
         public: PublicKey,
         sign: impl FnOnce(&[u8]) -> Result<Signature, E>,
     ) -> Result<Result<Envelope, E>, RootError> {
-        let owners = &match before {
+        let allowed_signers = &match before {
             None => self.validate_first_root()?,
             Some(before) => {
                 self.check_as_successor(before)?;
@@ -154,7 +154,7 @@ impl Root {
             }
         };
         let body = self.to_bytes();
-        if !owners.contains(&public) {
+        if !allowed_signers.contains(&public) {
             return Err(RootError::NotAnOwner);
         }
         let mut signatures = Vec::new();
@@ -162,7 +162,8 @@ impl Root {
             if earlier.unverified_body() != body {
                 return Err(RootError::OtherRoot);
             }
-            earlier.verify(ROOT_TYPE, owners, 1)?;
+            // Keep the earlier signatures only if all are valid, and replace this key's own.
+            earlier.verify(ROOT_TYPE, allowed_signers, 1)?;
             signatures
                 .extend(earlier.signatures().iter().filter(|(signer, _)| *signer != public.id()).copied());
         }

@@ -101,8 +101,9 @@ impl Rules {
                     format!("the data uses rules {number}, which this version of quorate does not support");
                 io::Error::new(io::ErrorKind::InvalidData, why)
             };
+            // Rules 1 are never written with a number, so that each value has one encoding.
             rules = Self::from_number(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;
-            read_ahead.set_position(first.len() as u64);
+            read_ahead.set_position(first.len() as u64); // The caller must not read the prefix again.
         }
         Ok((rules, io::Read::chain(read_ahead, reader)))
     }

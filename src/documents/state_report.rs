@@ -88,6 +88,7 @@ impl VerifiedStateReport {
                 "a state report must have format version 1 and at most {MAX_REPORTED_TARGETS} targets"
             )));
         }
+        // The signer may be any agent of a target that the report names.
         let keys: BTreeMap<KeyId, &PublicKey> =
             report.targets.keys().filter_map(agents).flatten().map(|key| (key.id(), key)).collect();
         let signed = envelope.verify(STATE_REPORT_TYPE, keys.into_values(), 1)?;

@@ -60,6 +60,7 @@ impl PolicyLimit {
 impl ChangingTargets {
     /// Creates the set from the indices of the changing targets.
     pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
+        // A policy that names one target puts its limit on that target (PLAN-44).
         let mut named_limits: BTreeMap<usize, Vec<PolicyLimit>> = BTreeMap::new();
         for (policy, _) in genesis.declarations().filter(|(policy, _)| !policy.acts_on_each_target()) {
             if let Some(limit) = PolicyLimit::of(policy, genesis)
@@ -69,6 +70,8 @@ impl ChangingTargets {
                 named_limits.entry(index).or_default().push(limit);
             }
         }
+
+        // Group 0 holds the listed targets, and each pattern's members form one further group.
         let group_of = |target: &Target| {
             let mut patterns = genesis.patterns().iter();
             patterns
@@ -76,7 +79,7 @@ impl ChangingTargets {
                 .map_or(0, |position| position + 1)
         };
         let groups = Vec::from_iter(genesis.targets.iter().map(group_of));
-        let count = |indices: &mut dyn Iterator<Item = usize>| {
+        let count_by_group = |indices: &mut dyn Iterator<Item = usize>| {
             let mut counts = vec![Counts::default(); genesis.patterns().len() + 1];
             for index in indices {
                 counts[groups[index]].targets += 1;
@@ -84,10 +87,11 @@ impl ChangingTargets {
             counts
         };
         let by_template =
-            genesis.templates().iter().map(|template| count(&mut template.targets.iter().copied()));
+            genesis.templates().iter().map(|template| count_by_group(&mut template.targets.iter().copied()));
+
         let mut changing = Self {
             target_indices: BTreeSet::new(),
-            by_group: count(&mut genesis.present_targets().map(|(index, _)| index)),
+            by_group: count_by_group(&mut genesis.present_targets().map(|(index, _)| index)),
             by_template: by_template.collect(),
             groups,
             named_limits,
@@ -98,6 +102,8 @@ impl ChangingTargets {
         changing
     }
 
+    /// Adds the target at `index` to the set or removes it, and updates the counts of its group and
+    /// templates.
     pub fn set_changing(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
         let has_changed =
             if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };
@@ -126,45 +132,54 @@ impl ChangingTargets {
             genesis.template_for_policy(policy).filter(|template| template.policy.acts_on_each_target());
         let template_index =
             template.and_then(|own| genesis.templates().iter().position(|other| other.places == own.places));
+        // A template's limit is a fraction of its own targets. Any other policy's is a fraction of the whole
+        // group.
         let counts = template_index
             .and_then(|template_index| self.by_template.get(template_index))
             .unwrap_or(&self.by_group);
         let milli = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
-        let own = milli.map(|milli| counts[self.group(position)].allowance(milli));
-        let shares =
-            self.target_shares(genesis, position, false).map(|(counts, milli)| counts.allowance(milli));
-        self.exceeded_allowance(self.group_allowances(genesis, position).chain(own).chain(shares), position)
+        let policy_allowance = milli.map(|milli| counts[self.group(position)].allowance(milli));
+        let is_proposal = false;
+        let target_allowances =
+            self.target_limits(genesis, position, is_proposal).map(|(counts, milli)| counts.allowance(milli));
+        self.exceeded_allowance(
+            self.group_allowances(genesis, position).chain(policy_allowance).chain(target_allowances),
+            position,
+        )
     }
 
     /// Like [`Self::exceeded_concurrency_limit`], for a plan that has no policy.
     #[must_use]
     pub fn exceeded_cluster_limit(&self, genesis: &Genesis, position: usize) -> Option<(usize, usize)> {
-        let shares =
-            self.target_shares(genesis, position, true).map(|(counts, milli)| counts.allowance(milli));
-        self.exceeded_allowance(shares.chain(self.group_allowances(genesis, position)), position)
+        let is_proposal = true;
+        let target_allowances =
+            self.target_limits(genesis, position, is_proposal).map(|(counts, milli)| counts.allowance(milli));
+        self.exceeded_allowance(target_allowances.chain(self.group_allowances(genesis, position)), position)
     }
 
     /// Returns whether a policy or a pattern limits how many targets may change together with this one (PLAN-44).
     #[must_use]
     pub fn has_target_limit(&self, genesis: &Genesis, position: usize, is_proposal: bool) -> bool {
         self.group(position) > 0
-            || self.target_shares(genesis, position, is_proposal).any(|(_, milli)| milli < 1_000)
+            || self.target_limits(genesis, position, is_proposal).any(|(_, milli)| milli < 1_000)
     }
 
     fn group(&self, position: usize) -> usize {
         self.groups.get(position).copied().unwrap_or_default()
     }
 
-    /// Returns the cluster's share of the target's group, and its pattern's `max_changing`.
+    /// Returns the allowances of the target's group: the cluster's `changing_at_once`, and its pattern's
+    /// `max_changing`.
     fn group_allowances(&self, genesis: &Genesis, position: usize) -> impl Iterator<Item = Allowance> {
         let counts = self.by_group[self.group(position)];
         let pattern = self.group(position).checked_sub(1).and_then(|index| genesis.patterns().get(index));
-        let signed = pattern.map(|pattern| (counts.changing, pattern.max_changing as usize));
-        std::iter::once(counts.allowance(genesis.parameters.changing_milli)).chain(signed)
+        let of_pattern = pattern.map(|pattern| (counts.changing, pattern.max_changing as usize));
+        std::iter::once(counts.allowance(genesis.parameters.changing_milli)).chain(of_pattern)
     }
 
-    /// Returns the counts and shares of all policies that act on the target. One in shadow mode limits only proposals.
-    fn target_shares(
+    /// Returns the `changing_at_once` of each policy that acts on the target, in thousandths, with the counts
+    /// that it applies to. The limit of a policy in shadow mode applies only to proposals (PLAN-44).
+    fn target_limits(
         &self,
         genesis: &Genesis,
         position: usize,
@@ -185,6 +200,7 @@ impl ChangingTargets {
         binding.map(|(counts, limit)| (counts, limit.milli))
     }
 
+    /// Returns the tightest allowance that other changing targets have used up: their number, and the limit.
     fn exceeded_allowance(
         &self,
         allowances: impl Iterator<Item = Allowance>,

@@ -27,9 +27,11 @@ pub struct TemplateInstanceIndex {
 }
 
 impl TemplateInstanceIndex {
+    /// Builds the lookup tables for target names, without any templates.
     fn for_targets(targets: &[Target]) -> Self {
         let mut by_name: Vec<usize> = (0..targets.len()).collect();
         by_name.sort_by_key(|index| &targets[*index].id);
+        // Eight slots for each target keep hash collisions rare.
         let mut this = Self { templates: Vec::new(), by_name, hints: vec![0; 8 * targets.len()] };
         for (index, target) in (0..).zip(targets) {
             let slot = this.hint_slot(&target.id);
@@ -108,10 +110,10 @@ impl Genesis {
         };
         check_limit("policies", declared.len(), MAX_POLICIES)?;
         let templates = declared.iter().filter(|policy| policy.for_each.is_some());
-        let templates: BTreeSet<&str> = templates.map(|policy| policy.name.as_str()).collect();
+        let template_names: BTreeSet<&str> = templates.map(|policy| policy.name.as_str()).collect();
         let mut genesis = self.without_policies();
-        let mut count = 0;
-        let mut bytes = 0_usize;
+        let mut instance_count = 0;
+        let mut instance_bytes = 0_usize;
         for policy in declared {
             let Some(for_each) = &policy.for_each else {
                 genesis.policies.push(policy.clone());
@@ -122,17 +124,24 @@ impl Genesis {
             let is_covered = |target: &Target| target.kind != TargetKind::Removed && covers(&target.id);
             let indices = genesis.instances.by_name.iter().copied();
             let targets: Vec<usize> = indices.filter(|index| is_covered(&genesis.targets[*index])).collect();
-            count += targets.len();
-            check_limit("instances of policies (`for_each` creates one per target)", count, MAX_INSTANCES)?;
+            instance_count += targets.len();
+            check_limit(
+                "instances of policies (`for_each` creates one per target)",
+                instance_count,
+                MAX_INSTANCES,
+            )?;
+
             let first = genesis.policies.len();
+            // Collect the failures, so that one error can name all affected targets.
             let mut faults = Vec::new();
             genesis.policies.reserve_exact(targets.len());
             for target in targets.iter().map(|index| &genesis.targets[*index]) {
-                let instance = policy.instantiate(target, &templates);
-                bytes = bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
+                let instance = policy.instantiate(target, &template_names);
+                instance_bytes =
+                    instance_bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
                 check_limit(
                     "bytes in the per-target instances of `for_each` policies",
-                    bytes,
+                    instance_bytes,
                     MAX_INSTANCES_BYTES,
                 )?;
                 match instance {
@@ -161,6 +170,7 @@ impl Genesis {
         let mut templates = self.templates().iter().peekable();
         let mut next = 0;
         std::iter::from_fn(move || {
+            // The entries from `next` on are either all instances of the next template, or one plain policy.
             let (policy, indices) = match templates.next_if(|template| template.places.start == next) {
                 Some(template) => (&template.policy, template.places.clone()),
                 None => (self.policies.get(next)?, next..next + 1),
@@ -214,10 +224,12 @@ impl Genesis {
         Some(indices.start + offset)
     }
 
-    /// Returns the index of the target with this name. A target's index never changes.
+    /// Returns the index of the target with this name, unless it is removed. A target's index never changes.
     #[must_use]
     pub fn target_index(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
+        // Try the hash table first, then the sorted index. Search the list itself only if that index does not
+        // cover it.
         let hint = self.instances.hints.get(self.instances.hint_slot(id)).map(|hint| *hint as usize);
         let index = if let Some(hint) = hint
             && self.targets.get(hint).is_some_and(|target| target.id == *id)

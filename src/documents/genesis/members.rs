@@ -118,7 +118,8 @@ impl Genesis {
         })
     }
 
-    /// Returns an example of the instances that each template could get for each pattern. Only its action is exact.
+    /// Returns an example of the instances that each template could get for each pattern. Each is a copy of
+    /// the template, whose action names a stand-in for the members if it acts on them.
     pub(crate) fn future_instances(&self) -> Vec<Policy> {
         let mut instances = Vec::new();
         for pattern in self.patterns() {
@@ -144,6 +145,8 @@ impl Genesis {
         }
     }
 
+    /// Validates each pattern, the targets' membership in them, and that the cluster has capacity for all
+    /// members.
     pub(super) fn check_patterns(&self) -> Result<(), GenesisError> {
         let patterns = self.patterns();
         if patterns.len() > MAX_PATTERNS {
@@ -153,6 +156,9 @@ impl Genesis {
             pattern.check().map_err(|why| refuse(pattern, why.to_owned()))?;
             self.check_pattern(pattern, &patterns[..index])?;
         }
+
+        // A member must be covered by its own pattern. A listed target must not have the name of a stand-in,
+        // the placeholder for a pattern's members.
         let is_misplaced = |target: &Target| match target.pattern() {
             Some(name) => self.covering_pattern(&target.id).is_none_or(|pattern| pattern.name() != name),
             None => !patterns.is_empty() && is_stand_in(&target.id),
@@ -163,6 +169,8 @@ impl Genesis {
                 why: "its name or label is reserved for patterns",
             });
         }
+
+        // If the capacity is exceeded, the error names the largest pattern.
         let largest = patterns.iter().max_by_key(|pattern| pattern.max_members);
         let Some(largest) = largest else { return Ok(()) };
         self.check_reserved_space(largest)
@@ -187,6 +195,8 @@ impl Genesis {
         if self.members(pattern.name()).count() > pattern.max_members as usize {
             return Err(refuse(pattern, "it has more members than its `max_members`".to_owned()));
         }
+        // An agent's key controls the members, so they must not be able to change a target outside the
+        // pattern.
         for template in self.templates_for(pattern).filter(|template| !template.acts_on_each_target()) {
             let shared = template.action.as_ref().and_then(|action| self.target(&action.target));
             if let Some(shared) = shared.filter(|target| target.kind != TargetKind::Notice) {
@@ -203,14 +213,19 @@ impl Genesis {
     /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). The error names
     /// `blamed`.
     fn check_reserved_space(&self, blamed: &Pattern) -> Result<(), GenesisError> {
+        // Start with what the configuration needs without any members.
         let signed = self.without_members();
         let instances =
             || signed.templates().iter().flat_map(|template| &signed.policies[template.places.clone()]);
-        let mut count = instances().count();
-        let mut bytes: usize = instances().map(encoded_size).sum();
-        let read = signed.policies.iter().flat_map(Policy::selectors);
-        let mut series =
-            read.chain(signed.targets.iter().flat_map(|target| &target.seen)).collect::<BTreeSet<_>>().len();
+        let mut instance_count = instances().count();
+        let mut instance_bytes: usize = instances().map(encoded_size).sum();
+        let policy_selectors = signed.policies.iter().flat_map(Policy::selectors);
+        let mut series = policy_selectors
+            .chain(signed.targets.iter().flat_map(|target| &target.seen))
+            .collect::<BTreeSet<_>>()
+            .len();
+
+        // Add the worst case for each pattern: `max_members` members with the longest names and labels.
         let names = self.template_names();
         for pattern in self.patterns() {
             let members = pattern.max_members as usize;
@@ -219,21 +234,23 @@ impl Genesis {
             let mut selectors = BTreeSet::new();
             for template in self.templates_for(pattern) {
                 let instance = template.instantiate(&largest, &names);
-                count += members;
-                bytes += members * encoded_size(instance.as_ref().unwrap_or(template));
+                instance_count += members;
+                instance_bytes += members * encoded_size(instance.as_ref().unwrap_or(template));
                 selectors.extend(template.selectors());
             }
+            // A selector with a placeholder selects one series for each member. Any other is shared.
             series += selectors
                 .iter()
                 .map(|selector| if selector.has_placeholder() { members } else { 1 })
                 .sum::<usize>();
         }
+
         let series_limit = MAX_RESERVED_SERIES.min(self.parameters.series_limit as usize);
         let members = self.patterns().iter().map(|pattern| pattern.max_members as usize).sum();
         let needs = [
             (members, MAX_INSTANCES, "members"),
-            (count, MAX_INSTANCES, "policy instances"),
-            (bytes, MAX_INSTANCES_BYTES, "bytes of policy instances"),
+            (instance_count, MAX_INSTANCES, "policy instances"),
+            (instance_bytes, MAX_INSTANCES_BYTES, "bytes of policy instances"),
             (series, series_limit, "series in a report (`series_limit`)"),
         ];
         let exceeded = needs.into_iter().find(|(needed, most, _)| needed > most);

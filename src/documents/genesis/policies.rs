@@ -38,14 +38,15 @@ impl Genesis {
         for index in 0..policies.len() {
             check_policy(self, policies, index)?;
         }
+
         self.check_rules_for_patterns()?;
-        let agents = self.present_targets().map(|(_, target)| target.agent);
-        let agents = agents.chain(self.patterns().iter().map(|pattern| pattern.agent));
-        let agents = agents.map(|key| quorate_types::Digest::from_bytes(key.to_bytes()));
+        let agent_keys = self.present_targets().map(|(_, target)| target.agent);
+        let agent_keys = agent_keys.chain(self.patterns().iter().map(|pattern| pattern.agent));
+        let agent_keys = agent_keys.map(|key| quorate_types::Digest::from_bytes(key.to_bytes()));
         self.governance.check(
             self.rules,
             policies,
-            self.relays.iter().map(|relay| relay.ed25519).chain(agents),
+            self.relays.iter().map(|relay| relay.ed25519).chain(agent_keys),
         )?;
         self.templates().iter().try_for_each(|template| self.check_instances(template))?;
         self.check_patterns()
@@ -58,6 +59,7 @@ impl Genesis {
         };
         let covering =
             Vec::from_iter(self.templates().iter().map(|template| &template.policy).filter(covers));
+        // A referenced instance will exist if its template also covers the new target.
         let exists = |name: &str| match split_instance_name(name) {
             Some((template, _)) => covering.iter().any(|other| other.name == template),
             None => self.policy(name).is_some(),
@@ -65,11 +67,12 @@ impl Genesis {
         let find_target = |id: &TargetId| if *id == target.id { Some(target) } else { self.target(id) };
         let names = self.template_names();
         for template in &covering {
-            let misfit =
-                |why, lacks_label| TemplateMisfit { policy: template.name.clone(), why, lacks_label };
-            let instance = template.instantiate(target, &names).map_err(|why| misfit(why, true))?;
+            let misfit = |why| TemplateMisfit { policy: template.name.clone(), why, lacks_label: false };
+            let instance = template
+                .instantiate(target, &names)
+                .map_err(|why| TemplateMisfit { lacks_label: true, ..misfit(why) })?;
             if let Some(why) = instance_error(&instance, exists, find_target) {
-                return Err(misfit(why, false));
+                return Err(misfit(why));
             }
         }
         Ok(())
@@ -100,7 +103,8 @@ pub struct TemplateMisfit {
     pub lacks_label: bool,
 }
 
-/// Returns why a template's instance is invalid. `exists` tells whether there is a policy with some name.
+/// Returns why a template's instance is invalid, or `None` if it is valid. `exists` returns whether there is
+/// a policy with a given name.
 fn instance_error<'a>(
     instance: &Policy,
     exists: impl Fn(&str) -> bool,
@@ -148,6 +152,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     if !is_named || policies[..index].iter().any(|other| other.name == policy.name) {
         return Err(GenesisError::PolicyName { name: policy.name.clone() });
     }
+
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     check_condition(&policy.condition).map_err(refused)?;
     if let Condition::Failing(failing) = &policy.condition {
@@ -161,6 +166,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_templates(genesis, policy).map_err(refused)?;
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
     check_expression(policies, index).map_err(refused)?;
+
     let is_conservation_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
     if !is_conservation_check(policy) && policies[..index].last().is_some_and(is_conservation_check) {
         return Err(refused(
@@ -170,6 +176,8 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     }
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
+        // A template may cover no target yet, so its action is checked against the widest limits. Its
+        // instances are checked separately.
         let widest = action
             .change
             .most_permissive_target_kind(action.controls.fallback.map(|fallback| fallback.change));
@@ -180,6 +188,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
             target: action.target.clone(),
         })?;
         check_action(action, kind).map_err(refused)?;
+        // The policy's name becomes part of the notification's plan, which allows only short names.
         if action.change == ActionKind::Notify && ShortName::new(&policy.name).is_err() {
             return Err(refused("the name of a policy that notifies may contain only a-z A-Z 0-9 . _ - / :"));
         }

@@ -38,6 +38,8 @@ impl Genesis {
         sources.filter_map(|source| self.source_owner(source)).collect()
     }
 
+    /// Checks that the relays are sorted by name, and that each has a valid name, its own key and only
+    /// sources with an owner.
     pub(super) fn check_relays(&self) -> Result<(), GenesisError> {
         if self.relays.len() > MAX_RELAYS {
             return Err(GenesisError::TooMany { what: "relays", got: self.relays.len(), most: MAX_RELAYS });

@@ -66,6 +66,7 @@ impl Genesis {
                 CalendarBound::Max(_) => {}
             }
         }
+        // A `max` overrides a larger `min` (PLAN-46).
         SizeBounds { min: bounds.min.min(bounds.max), ..bounds }
     }
 
@@ -79,6 +80,7 @@ impl Genesis {
         };
         let condition = declared.calendar_condition();
         let mut schedules = condition.iter().chain(self.governance.schedule_for(&declared.name));
+        // A plan of higher risk needs approvals.
         let acts_alone = action.controls.mode == PolicyMode::Act && action.risk == Risk::Low;
         let is_in_force = |schedule: &Schedule| {
             let calendar = self.governance.calendars.get(&schedule.calendar);

@@ -91,6 +91,8 @@ impl ZoneOffsets {
         begun.last().map(|(_, offset)| *offset)
     }
 
+    /// Checks that the zone has a valid name and at least one offset, that its times are increasing whole
+    /// minutes, and that each offset is less than a day. UTC cannot be redefined.
     fn check(&self) -> Result<(), CalendarError> {
         let times: Vec<u64> = self
             .offsets
@@ -112,18 +114,20 @@ impl ZoneOffsets {
 }
 
 impl WeeklyPeriod {
+    /// Returns whether the period contains this minute of local time, counted from 1970.
     fn contains(self, local_minute: u64) -> bool {
-        // 1 January 1970 was a Thursday.
+        // Monday is 0, and 1 January 1970 was a Thursday (3). Adding another week keeps the sum from going
+        // negative.
         let weekday = |days_ago: u64| (local_minute / DAY + 10 - days_ago) % 7;
-        let starts = |days_ago: u64| (self.days >> weekday(days_ago)) & 1 == 1;
+        let started_days_ago = |days_ago: u64| (self.days >> weekday(days_ago)) & 1 == 1;
         let minute = local_minute % DAY;
         let from = u64::from(self.from);
         let to = u64::from(self.to);
         if from < to {
-            starts(0) && (from..to).contains(&minute)
+            started_days_ago(0) && (from..to).contains(&minute)
         } else {
             // The period crosses midnight, so it may have started today or yesterday.
-            (starts(0) && minute >= from) || (starts(1) && minute < to)
+            (started_days_ago(0) && minute >= from) || (started_days_ago(1) && minute < to)
         }
     }
 }
@@ -134,7 +138,8 @@ impl Calendar {
     pub fn contains(&self, time: UnixMillis) -> Option<bool> {
         let minute = time.as_millis() / MINUTE;
         let Some(offset) = self.zone.offset_at(time) else {
-            // An offset is less than a day, so a time more than a day from every period is outside them all.
+            // An offset is less than a day, so a time more than a day from every one-off period is outside
+            // them all. With weekly periods, the result stays unknown.
             let is_near_a_period =
                 self.once.iter().any(|&(from, to)| from <= minute + DAY && minute < to.saturating_add(DAY));
             return (self.weekly.is_empty() && !is_near_a_period).then_some(false);
@@ -160,22 +165,23 @@ impl Calendar {
         times.find(|later| self.contains(*later) != current_result)
     }
 
-    /// Returns a later minute, such that [`Self::contains`] keeps its result before then.
+    /// Returns the next minute, at most a day later, at which the result of [`Self::contains`] may change.
     fn next_edge(&self, minute: u64) -> u64 {
         let offset = self.zone.offset_at(UnixMillis::new(minute.saturating_mul(MINUTE)));
+        // Without a known offset, `contains` widens each one-off period by a day on both sides.
         let (local, margin) =
             offset.map_or((minute, DAY), |offset| (minute.saturating_add_signed(offset.into()), 0));
-        let zone = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
-        // Each of these is the number of minutes until a point at which the result may change.
-        let zone = zone.map(|time| time.as_millis().div_ceil(MINUTE).saturating_sub(minute));
-        let weekly = self
+        let zone_changes = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
+        // Each wait is the number of minutes until an offset changes, or a period starts or ends.
+        let zone_waits = zone_changes.map(|time| time.as_millis().div_ceil(MINUTE).saturating_sub(minute));
+        let weekly_waits = self
             .weekly
             .iter()
             .flat_map(|period| [period.from, period.to])
             .map(|edge| (u64::from(edge) + DAY - local % DAY) % DAY);
-        let once =
+        let once_edges =
             self.once.iter().flat_map(|(from, to)| [from.saturating_sub(margin), to.saturating_add(margin)]);
-        let waits = zone.chain(weekly).chain(once.map(|edge| edge.saturating_sub(local)));
+        let waits = zone_waits.chain(weekly_waits).chain(once_edges.map(|edge| edge.saturating_sub(local)));
         minute + waits.filter(|wait| *wait > 0).fold(DAY, u64::min)
     }
 
@@ -188,12 +194,14 @@ impl Calendar {
         (has_later_periods && until < LATEST_MINUTE).then_some(self.zone.until)
     }
 
+    /// Validates the time zone, the patterns of the frozen targets and the periods.
     pub(super) fn check(&self) -> Result<(), CalendarError> {
         self.zone.check()?;
         if !self.freezes.is_empty() {
             OperatorScope::check_patterns(&self.freezes)?;
         }
         let is_valid = |period: &WeeklyPeriod| {
+            // `days` has one bit for each of the seven weekdays, and at least one must be set.
             (1..128).contains(&period.days)
                 && period.from < MINUTES_PER_DAY
                 && period.to <= MINUTES_PER_DAY

@@ -35,6 +35,8 @@ impl BorshDeserialize for Governance {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (proposals, mut proposer_count) = <(_, u32)>::deserialize_reader(reader)?;
         let mut settings = Self { proposals, ..Self::default() };
+        // Under rules 4, a marker can take the place of the count. The added fields and the real count follow
+        // it.
         if proposer_count == EXTENSION_MARKER {
             (settings.ha_labels, settings.patterns, settings.pages, settings.pause_caps, proposer_count) =
                 BorshDeserialize::deserialize_reader(reader)?;
@@ -43,6 +45,7 @@ impl BorshDeserialize for Governance {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
+        // The count is the length prefix of `proposers`, so put it back in front of the reader.
         let mut rest = io::Read::chain(std::io::Cursor::new(proposer_count.to_le_bytes()), reader);
         let (proposers, calendars, schedules) = BorshDeserialize::deserialize_reader(&mut rest)?;
         Ok(Self { proposers, calendars, schedules, ..settings })

@@ -104,9 +104,12 @@ impl Proposer {
         Digest::of(self.ed25519.as_bytes())
     }
 
+    /// Validates the proposer's key and grant. `has_policy` returns whether there is a policy with a given
+    /// name.
     pub(super) fn check(&self, has_policy: impl Fn(&str) -> bool) -> Result<(), ProposerError> {
         PublicKey::from_bytes(self.ed25519.as_bytes())?;
         OperatorScope::check_patterns(&self.targets)?;
+        // A hold only accompanies another change, so it allows nothing by itself.
         if self.changes.iter().all(|kind| *kind == ChangeKind::Hold) {
             Err(ProposerError::NoChanges)
         } else if !(1..=MAX_PER_HOUR).contains(&self.per_hour) || self.max_step == Some(0) {

@@ -69,7 +69,8 @@ struct SortedAttributes {
     encoded: Box<[u8]>,
 }
 
-/// Compares two encoded lists of attributes, if they differ in a name or a text before any other kind of value.
+/// Compares two encoded lists of attributes without decoding them. Returns `None` if it reaches the end of a
+/// list or a value other than text before it finds a difference. The caller then compares the decoded lists.
 fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
     let one = one.get(LENGTH_BYTES..)?;
     let other = other.get(LENGTH_BYTES..)?;
@@ -86,6 +87,7 @@ fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
         if end > equal_bytes && text != text_at(other, at)? {
             return Some(text.cmp(text_at(other, at)?));
         }
+        // Only text values can be compared in their encoded form.
         if is_name && [one, other].iter().any(|bytes| bytes.get(end) != Some(&TEXT_TAG)) {
             break;
         }

@@ -115,6 +115,7 @@ impl Buckets {
             .ok()
             .filter(|scale| VALID_SCALES.contains(scale))
             .ok_or(BucketsError::Scale)?;
+        // Converts consecutive counts to the non-empty buckets with their indexes.
         let read_side = |offset: i64, counts: &[u64]| {
             if counts.len() > MAX_BUCKETS_PER_DATA_POINT {
                 return Err(BucketsError::Index);
@@ -185,9 +186,12 @@ impl Buckets {
         let exponential = Self { ranges: ExplicitBuckets::EMPTY, extremes: None, ..self.clone() };
         let mut explicit = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
+            // Count each value at its bucket's upper bound, or at the lower bound for the last, open bucket.
             let bound = if *upper == BucketBound::INFINITY { lower.to_f64() } else { upper.to_f64() };
             match bucket_index_of(bound.abs(), bound < 0.0) {
+                // A bucket without any finite bound cannot be placed.
                 _ if bound.is_infinite() => {}
+                // The bound is effectively zero.
                 None => explicit.zero = explicit.zero.saturating_add(*count),
                 Some(index) if bound < 0.0 => explicit.negative.push((index, *count)),
                 Some(index) => explicit.positive.push((index, *count)),
@@ -195,6 +199,7 @@ impl Buckets {
         }
         for side in [&mut explicit.negative, &mut explicit.positive] {
             side.sort_unstable();
+            // A shift of 0 only merges the buckets that have the same index.
             *side = downscale(side, 0);
         }
         let explicit = explicit.limit_buckets(MAX_BUCKETS);
@@ -217,8 +222,10 @@ impl Buckets {
         self.negative.len() + self.positive.len()
     }
 
+    /// Returns the histogram of both sets of values.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
+        // The minimum and maximum stay known only if every non-empty side has them.
         let extremes = match (self.extremes, other.extremes) {
             (Some((min, max)), Some((other_min, other_max))) => {
                 Some((min.min(other_min), max.max(other_max)))
@@ -299,17 +306,18 @@ impl Buckets {
     #[must_use]
     pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
         let mut intervals = self.intervals();
-        let placed: u128 = intervals.iter().map(|interval| u128::from(interval.count)).sum();
-        if placed == 0 {
+        let in_buckets: u128 = intervals.iter().map(|interval| u128::from(interval.count)).sum();
+        if in_buckets == 0 {
             return None;
         }
-        let unplaced = count.saturating_sub(u64::try_from(placed).unwrap_or(u64::MAX));
+        let outside_buckets = count.saturating_sub(u64::try_from(in_buckets).unwrap_or(u64::MAX));
         intervals.push(BucketInterval {
             low: Quantity::ZERO.minus(UNBOUNDED_SENTINEL),
             high: UNBOUNDED_SENTINEL,
-            count: unplaced,
+            count: outside_buckets,
         });
-        let rank = ((placed + u128::from(unplaced)) * u128::from(thousandths)).div_ceil(1_000).max(1);
+        let rank =
+            ((in_buckets + u128::from(outside_buckets)) * u128::from(thousandths)).div_ceil(1_000).max(1);
         // Returns the quantile if every value were at the same end of its bucket.
         let mut at_rank = |end: fn(&BucketInterval) -> Quantity| {
             intervals.sort_by_key(end);
@@ -328,6 +336,7 @@ impl Buckets {
     /// Returns each bucket as a closed interval, clamped to the histogram's minimum and maximum if they are
     /// known.
     fn intervals(&self) -> Vec<BucketInterval> {
+        // Lower bounds are exclusive, so the closed interval starts one step above them.
         let step = Quantity::from_nanos(1);
         let edge = |index: i32, offset| bucket_boundary(i64::from(index) + offset, self.scale);
         let negated = |quantity| Quantity::ZERO.minus(quantity);
@@ -343,19 +352,21 @@ impl Buckets {
         });
         let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
             let high = upper.to_quantity();
-            // OTLP allows a sum only for values that are not negative, and a histogram without a sum is
-            // refused.
+            // The first bucket can start at zero: OTLP allows a sum only for values that are not negative,
+            // and a histogram without a sum is refused. A known minimum is used instead, if there is one.
             let starts_at_zero =
                 *lower == BucketBound::NEG_INFINITY && high >= Quantity::ZERO && self.extremes.is_none();
             let low = if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) };
             BucketInterval { low, high, count: *count }
         });
         let narrow = |BucketInterval { low, high, count }| {
+            // Adding `step` can push the lower end of a very narrow bucket past its upper end.
             let low = low.min(high);
             match self.extremes.map(|(min, max)| (min.to_quantity(), max.to_quantity())) {
                 Some((min, max)) if min <= high && low <= max => {
                     BucketInterval { low: low.max(min), high: high.min(max), count }
                 }
+                // Extremes that contradict a bucket are ignored for it.
                 Some(_) | None => BucketInterval { low, high, count },
             }
         };
@@ -367,12 +378,14 @@ impl Buckets {
     /// quantile. Returns `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
+        // These rules know only exponential buckets.
         if self.is_exact() {
             return self.round_to_exponential().quantile(thousandths);
         }
         let sides = self.negative.iter().chain(&self.positive).map(|(_, count)| u128::from(*count));
         let total = sides.sum::<u128>() + u128::from(self.zero);
         let rank = (total * u128::from(thousandths)).div_ceil(1_000).clamp(1, total.max(1));
+        // Walk the buckets from the lowest value upwards until their counts reach the rank.
         let mut passed = 0;
         let mut reaches = |count: u64| {
             passed += u128::from(count);
@@ -388,13 +401,16 @@ impl Buckets {
         Some(bucket_boundary(i64::from(*index) + 1, self.scale))
     }
 
+    /// Checks the invariants of a decoded histogram: a valid scale, and a bounded number of sorted, non-empty
+    /// buckets.
     fn check(&self) -> Result<(), BucketsError> {
         if !VALID_SCALES.contains(&self.scale) {
             return Err(BucketsError::Scale);
         }
         for side in [&self.negative, &self.positive] {
-            let possible = side.iter().all(|(index, count)| *count > 0 && is_valid_index(self.scale, *index));
-            if !possible || !side.is_sorted_by(|(index, _), (next, _)| index < next) {
+            let are_buckets_valid =
+                side.iter().all(|(index, count)| *count > 0 && is_valid_index(self.scale, *index));
+            if !are_buckets_valid || !side.is_sorted_by(|(index, _), (next, _)| index < next) {
                 return Err(BucketsError::Index);
             }
         }
@@ -419,10 +435,11 @@ impl BorshSerialize for Buckets {
 
 impl BorshDeserialize for Buckets {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let mut read = Self { scale: i8::deserialize_reader(reader)?, ..Self::default() };
-        if read.scale == EXACT_ENCODING_TAG {
-            (read.ranges, read.extremes, read.scale) = BorshDeserialize::deserialize_reader(reader)?;
-            if !read.is_exact() {
+        let mut buckets = Self { scale: i8::deserialize_reader(reader)?, ..Self::default() };
+        // The tag takes the place of the scale. The fields of rules 3 and the real scale follow it.
+        if buckets.scale == EXACT_ENCODING_TAG {
+            (buckets.ranges, buckets.extremes, buckets.scale) = BorshDeserialize::deserialize_reader(reader)?;
+            if !buckets.is_exact() {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "the histogram uses the rules 3 encoding, but has neither explicit bounds nor a \
@@ -430,9 +447,9 @@ impl BorshDeserialize for Buckets {
                 ));
             }
         }
-        (read.zero, read.negative, read.positive) = BorshDeserialize::deserialize_reader(reader)?;
-        read.check().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Ok(read)
+        (buckets.zero, buckets.negative, buckets.positive) = BorshDeserialize::deserialize_reader(reader)?;
+        buckets.check().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        Ok(buckets)
     }
 }
 
@@ -446,6 +463,7 @@ fn is_valid_index(scale: i8, index: i32) -> bool {
 fn downscale(buckets: &[ExponentialBucket], shift: u32) -> Vec<ExponentialBucket> {
     let mut coarse: Vec<ExponentialBucket> = Vec::with_capacity(buckets.len());
     for (index, count) in buckets {
+        // A shift by 32 bits or more leaves only the sign.
         let index = index.checked_shr(shift).unwrap_or(if *index < 0 { -1 } else { 0 });
         match coarse.last_mut() {
             Some((last, sum)) if *last == index => *sum = sum.saturating_add(*count),
@@ -490,6 +508,7 @@ const MAX_BOUNDARY_VALUE: f64 = 1e29;
 /// Returns 2^(index / 2^scale), clamped to the range of a quantity. It uses only square roots and products,
 /// which unlike the system's `exp2` give the same result on every machine.
 fn bucket_boundary(index: i64, scale: i8) -> Quantity {
+    // Split `index / 2^scale` into its integer part and the bits of its fraction.
     let (exponent, fraction) =
         if scale >= 0 { (index >> scale, index & ((1 << scale) - 1)) } else { (index << -scale, 0) };
     let mut value = power_of_two(exponent);
@@ -538,9 +557,11 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     if exponent < *REPRESENTABLE_EXPONENTS.start() {
         return None;
     }
+    // All values that are too large for a quantity share one bucket.
     if exponent > *REPRESENTABLE_EXPONENTS.end() {
         return i32::try_from((REPRESENTABLE_EXPONENTS.end() + 1) << APPROXIMATION_SCALE).ok();
     }
+    // Replacing the exponent with 0 (biased: 1,023) gives the mantissa, from 1 to 2.
     let mantissa = f64::from_bits(bits & F64_FRACTION_MASK | 1_023 << 52);
     // Count the boundaries below the mantissa. For a negative value, include one that equals it.
     let steps = if negative {

@@ -23,6 +23,7 @@ impl IncompleteSeries {
     #[must_use]
     pub fn covers(&self, selector: &Selector) -> bool {
         let of_metric = self.metrics.get(&selector.name);
+        // A selector without a source may match any of them, so every entry affects it.
         let covers_source = match &selector.source {
             None => self.unnamed_sources || !self.sources.is_empty() || of_metric.is_some(),
             Some(source) => {
@@ -34,6 +35,7 @@ impl IncompleteSeries {
         if self.everything || covers_source {
             return true;
         }
+        // Checking for an empty set first avoids the clones.
         !self.selectors.is_empty()
             && self.selectors.contains(&(
                 selector.source.clone(),

@@ -66,6 +66,7 @@ impl ExplicitBuckets {
         Self(filled.map(|(index, count)| (range(index), *count)).collect())
     }
 
+    /// Sorts the buckets, and adds up the counts of equal ranges.
     fn from_unsorted(mut ranges: Vec<(BucketRange, u64)>) -> Self {
         ranges.sort_by_key(|(range, _)| *range);
         ranges.dedup_by(|(range, count), (kept, total)| {

@@ -35,6 +35,7 @@ impl SizeLimit {
             Self::Formula(formula) => formula,
         };
         let input = ValueRange::from_exact_value(Quantity::from_u64(initial.into()));
+        // The formula is stored as `FORMULA == initial`, so its value is the third from the end.
         let values = formula.evaluate(&[Some(input)], |_| None);
         let [.., StepValue::Number(limit), _initial, _comparison] = values[..] else { return None };
         u32::try_from(limit.upper_bound().as_nanos().div_euclid(Quantity::ONE.as_nanos())).ok()

@@ -111,6 +111,7 @@ pub fn resolve_target_name(text: &str) -> String {
         Some((policy, target)) if !policy.contains('/') => {
             format!("{policy}@{}", resolve_target_name(target))
         }
+        // Only an object's name that is not a valid ID needs sanitizing. A glob stays as it is.
         Some(_) | None if names_objects(text) && !text.contains('*') && TargetId::new(text).is_err() => {
             sanitized_id(text).to_string()
         }
@@ -127,6 +128,7 @@ pub fn resolve_protected_names(text: &str) -> String {
         return resolve_target_name(text);
     }
     let pattern: String = text.chars().map(|letter| if is_valid(letter) { letter } else { '_' }).collect();
+    // A sanitized ID ends with `-` and a digest, which the pattern must also match.
     if pattern.ends_with('*') { pattern } else { pattern + "-*" }
 }
 
@@ -135,6 +137,8 @@ fn names_objects(text: &str) -> bool {
     kind == Some("*") || ObjectKind::ALL.iter().any(|known| Some(known.segment()) == kind)
 }
 
+/// Returns `whole` as an ID if it is valid and short enough. Otherwise replaces its invalid characters,
+/// shortens it and appends part of its digest.
 pub(super) fn sanitized_id(whole: &str) -> TargetId {
     if whole.len() <= MAX_GENERATED_ID_BYTES
         && let Ok(id) = TargetId::new(whole)

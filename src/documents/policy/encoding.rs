@@ -18,13 +18,15 @@ fn invalid_data_error(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) 
 }
 
 /// Decodes the start of a policy or target: the fields that rules 2 added, and the name. If those fields are
-/// absent, returns `plain` in their place. Also returns a reader for the remaining bytes.
+/// absent, returns `default_extension` in their place. Also returns a reader for the remaining bytes.
 fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
     reader: &mut R,
-    plain: T,
+    default_extension: T,
 ) -> io::Result<(T, String, impl io::Read)> {
+    // Only the byte after the name shows whether this is the marker. If it is not, it is handed back to the
+    // caller.
     let (mut name, next) = <(String, u8)>::deserialize_reader(reader)?;
-    let mut extension = plain;
+    let mut extension = default_extension;
     let mut read_ahead = std::io::Cursor::new([next]);
     if (name.as_str(), next) == EXTENDED_ENCODING_MARKER {
         let written = T::deserialize_reader(reader)?;

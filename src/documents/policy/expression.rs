@@ -157,6 +157,8 @@ impl Expression {
                 ));
             }
         }
+
+        // Type-check the steps on a stack, which holds the index and the result type of each pending operand.
         let mut operands: Vec<(usize, ValueType)> = Vec::new();
         let mut series_read = 0;
         for (at, step) in self.steps.iter().enumerate() {
@@ -178,6 +180,7 @@ impl Expression {
             operands.truncate(first_operand);
             operands.push((at, kind));
         }
+
         match operands[..] {
             [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => Err(error_at_end(
                 "an expression may have at most 1000 characters; move a part into another policy and \
@@ -211,7 +214,7 @@ impl Expression {
             }
         };
         let is_literal = |step: usize| matches!(self.steps[step], ExpressionStep::Number(_));
-        let nests = |same: &ExpressionStep| {
+        let nests_same_operator = |same: &ExpressionStep| {
             operands.iter().any(|(operand, _)| is_same_logical_operator(&self.steps[*operand], same))
         };
         match &self.steps[at] {
@@ -229,6 +232,7 @@ impl Expression {
             ExpressionStep::All(0 | 1) | ExpressionStep::Any(0 | 1) => {
                 refused("`&&` and `||` need at least two conditions")
             }
+            // Each text must have only one encoding, and the parser reads `-1` as one number.
             ExpressionStep::Negate if operands.iter().any(|(operand, _)| is_literal(*operand)) => refused(
                 "a negative number must be encoded as one value, not as the negation of a positive \
                      number",
@@ -242,7 +246,7 @@ impl Expression {
             | ExpressionStep::Min(_)
             | ExpressionStep::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
             ExpressionStep::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
-            step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests(step) => refused(
+            step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests_same_operator(step) => refused(
                 "a chain of `&&` or of `||` must be encoded as one operation, not as nested operations",
             ),
             ExpressionStep::All(_) | ExpressionStep::Any(_) | ExpressionStep::Not => {
@@ -265,6 +269,7 @@ impl Expression {
             Quantity::from_nanos(10_i128.pow(37)),
         );
         let inputs = vec![Some(anything); self.names.len()];
+        // Each `found()` may be true or false.
         let values = self.evaluate(&inputs, |_| Some(Truth::Some));
         for (at, (step, value)) in self.steps.iter().zip(&values).enumerate() {
             let why = match (step, value) {
@@ -297,12 +302,13 @@ impl Expression {
     #[must_use]
     pub fn format_subexpressions(&self, input: impl Fn(usize) -> String) -> Vec<String> {
         let mut texts: Vec<(String, OperatorPrecedence)> = Vec::new();
+        // The stack of pending operands, as indexes into `texts`.
         let mut operands: Vec<usize> = Vec::new();
         for step in &self.steps {
-            let taken = operands.split_off(operands.len() - step.operand_count());
-            let taken: Vec<&(String, OperatorPrecedence)> =
-                taken.iter().map(|operand| &texts[*operand]).collect();
-            let text = step.format_with_operands(&taken, &input);
+            let step_operands = operands.split_off(operands.len() - step.operand_count());
+            let step_operands: Vec<&(String, OperatorPrecedence)> =
+                step_operands.iter().map(|operand| &texts[*operand]).collect();
+            let text = step.format_with_operands(&step_operands, &input);
             operands.push(texts.len());
             texts.push(text);
         }
@@ -358,6 +364,8 @@ impl ExpressionStep {
         }
     }
 
+    /// Formats this step from the texts of its operands, and returns the text with its precedence. `input`
+    /// returns the text for the series at a given index.
     fn format_with_operands(
         &self,
         operands: &[&(String, OperatorPrecedence)],

@@ -99,6 +99,7 @@ impl Goal {
         let series =
             [self.work.as_ref(), self.completions.as_ref(), Some(&self.backlog), self.running.as_ref()];
         let mut selectors = BTreeSet::new();
+        // `insert` returns false for a selector that was already added.
         let is_reused = !series.into_iter().flatten().all(|indicator| selectors.insert(&indicator.selector));
         let needs_completions = self.counts_arrivals || self.work.is_some() || self.brake.is_some();
         if self.wait == Millis::ZERO || self.wait.max(self.startup) > MAX_DURATION {
@@ -123,6 +124,7 @@ impl Goal {
         }
     }
 
+    /// Validates the goal's settings, and that they suit the policy whose condition it is.
     pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
         self.check_settings()?;
         if self.further_series().any(|(_, indicator)| indicator.selector == policy.indicator.selector) {
@@ -139,6 +141,7 @@ impl Goal {
             Err("a brake's `on` and `off` must differ")
         } else if self.brake.is_some() && policy.for_each.is_some() {
             Err("a goal with `for_each` cannot have a brake; write one policy for each pool that has a brake")
+        // The names of the brake's policies add a suffix to this name.
         } else if self.brake.is_some() && policy.name.len() > MAX_NAME_BYTES {
             Err("the name of a goal with a brake may have at most 56 characters")
         } else {
@@ -169,6 +172,8 @@ impl Policy {
         let Condition::Goal(goal) = &self.condition else { return Vec::new() };
         let Some(action) = &self.action else { return Vec::new() };
         let Some(brake) = &goal.brake else { return Vec::new() };
+        // A brake is a choice, so the pool's numeric limits and fallback do not apply to it. Its plans are
+        // not evaluated.
         let controls = PolicyControls {
             max_step: None,
             plans_per_hour: None,
@@ -215,13 +220,14 @@ pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
 /// if it follows its goal.
 pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
     let brake_target = |policy: &Policy| Some(policy.brake_policies().pop()?.action?.target);
-    if let Some(own) = brake_target(&policies[index])
-        && policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own))
+    if let Some(own_brake) = brake_target(&policies[index])
+        && policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own_brake))
     {
         return Err("another goal has the same brake, and each would release what the other engages");
     }
     let follows_goal =
         |distance| index >= distance && !policies[index - distance].brake_policies().is_empty();
+    // A goal is followed by its engaging policy, and then by its releasing one.
     let is_placed = if let Condition::Brake { engages } = policies[index].condition {
         follows_goal(if engages { 1 } else { 2 })
     } else {

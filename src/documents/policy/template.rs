@@ -106,6 +106,7 @@ fn resolve_placeholder<'a>(key: &str, id: &'a TargetId, labels: &'a TargetLabels
         "id" => Some(id.as_str()),
         "name" => parts.next_back(),
         _ => {
+            // The value is the segment after the one that names the kind.
             let kind = key.strip_suffix("_id").or(key.strip_suffix("_name")).unwrap_or(key);
             parts.skip_while(|part| *part != kind).nth(1)
         }
@@ -198,6 +199,8 @@ impl Policy {
                 action.target = target.id.clone();
             }
         }
+
+        // Fill in the placeholders of every indicator that the policy reads.
         let mut indicators = vec![&mut instance.indicator];
         match &mut instance.condition {
             Condition::Threshold { .. }

@@ -81,6 +81,7 @@ impl Root {
         if self.rules.is_none() {
             return Err(RootError::Body("every root after the first must set `rules`".to_owned()));
         }
+        // API addresses and operator scopes need rules 3.
         if self.needs_rules_3() && self.rules < Some(Rules::Three.number()) {
             return Err(RootError::Body(GenesisMismatch::OldRules.to_string()));
         }
@@ -102,6 +103,7 @@ impl Root {
         let committee = Committee::new(self.cluster, self.epoch, keys)?
             .with_root_digest(root)
             .with_protocol(self.protocol);
+        // After a lost quorum, the root itself names the state from which the epoch starts.
         let committee = match &self.recovery {
             Some(recovery) => committee.with_origin(recovery.origin()),
             None => committee,
@@ -134,10 +136,10 @@ impl VerifiedRoot {
         let (committee, operators) = root.committee_and_operators()?;
         // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.
         let owners: BTreeSet<KeyId> = operators.owner_keys().map(PublicKey::id).collect();
-        let own =
+        let own_signatures =
             envelope.signatures().iter().filter(|(signer, _)| owners.contains(signer)).copied().collect();
-        let own = Envelope::new(ROOT_TYPE, envelope.unverified_body().to_vec(), own);
-        own.verify(ROOT_TYPE, operators.owner_keys(), operators.required_owner_count())?;
+        let own_envelope = Envelope::new(ROOT_TYPE, envelope.unverified_body().to_vec(), own_signatures);
+        own_envelope.verify(ROOT_TYPE, operators.owner_keys(), operators.required_owner_count())?;
         Ok(Self { root, committee, operators, envelope })
     }
 
@@ -150,8 +152,10 @@ impl VerifiedRoot {
             .map_err(|error| RootError::Body(error.to_string()))?;
         let (committee, operators) = root.check_as_successor(before)?;
         let replicas = before.committee.iter().map(|(_, key)| key);
-        let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
-        let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
+        let allowed_signers = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
+        // Verify every signature first. The two thresholds are counted below.
+        let signers: BTreeSet<KeyId> =
+            envelope.verify(ROOT_TYPE, allowed_signers, 1)?.signers.into_iter().collect();
         for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {
             let got = signers.iter().filter(|key| operators.is_owner(**key)).count();
             let needed = operators.required_owner_count();

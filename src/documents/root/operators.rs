@@ -75,6 +75,7 @@ impl Operators {
     /// # Errors
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
     pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
+        // Templates are also checked for the members that their patterns may get later.
         for policy in policies.iter().chain(&genesis.future_instances()) {
             let Some(action) = &policy.action else { continue };
             if action.controls.approvals == Approvals::NONE {
@@ -91,6 +92,7 @@ impl Operators {
             let required_owner = match of_owner {
                 OwnersApproval::Optional => None,
                 OwnersApproval::Required => {
+                    // A future member is not a target yet, so its owner is that of its pattern.
                     let of_pattern =
                         || genesis.covering_pattern(&action.target).map(|pattern| pattern.owner.as_str());
                     genesis.target(&action.target).map(|target| target.owner.as_str()).or_else(of_pattern)

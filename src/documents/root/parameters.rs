@@ -55,7 +55,7 @@ impl Genesis {
     #[must_use]
     pub fn with_epoch_parameters(self, epoch: EpochParameters) -> Self {
         let before = self.parameters;
-        let times = match epoch.window {
+        let timings = match epoch.window {
             Some(window) if window != before.window => Parameters::defaults_for_rules(self.rules, window),
             _ => before,
         };
@@ -63,7 +63,7 @@ impl Genesis {
             series_limit: epoch.series_limit.unwrap_or(before.series_limit),
             checkpoint_interval: epoch.checkpoint_interval.unwrap_or(before.checkpoint_interval),
             changing_milli: before.changing_milli,
-            ..times
+            ..timings
         };
         Self { parameters, ..self }
     }

@@ -22,8 +22,11 @@ impl Root {
     /// except the signatures.
     pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
         let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
+        // The cluster ID is not needed to validate the committee.
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
         self.check_genesis(&operators, genesis)?;
+        // From rules 3 on, scopes can limit operators. Each target, including future members of patterns,
+        // must then keep an operator of its owner who can stop and resume it.
         let genesis = genesis.with_stand_ins();
         if !genesis.rules.authenticates_by_key() {
             return Ok(());
@@ -85,6 +88,7 @@ impl Root {
         check_roles(self, owners, &keys, &operator_keys)?;
         check_operators(self)?;
         check_api_addresses(self)?;
+
         let operators = self.operators.iter().zip(operator_keys).map(|(operator, key)| Operator {
             name: operator.name.clone(),
             key,
@@ -99,6 +103,7 @@ impl Root {
         Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
     }
 
+    /// Checks that the root commits to this genesis, and that its rules, owners and operators suit it.
     pub(super) fn check_genesis(
         &self,
         operators: &Operators,
@@ -109,6 +114,7 @@ impl Root {
         if got != expected {
             return Err(GenesisMismatch::Digest { got, expected });
         }
+        // A first root states no rules of its own, so the genesis must have the rules that it needs.
         if self.needs_rules_3() && self.rules.is_none() && !genesis.rules.authenticates_by_key() {
             return Err(GenesisMismatch::OldRules);
         }
@@ -125,14 +131,15 @@ impl Root {
         operators.check_approvals(&genesis, &genesis.policies)
     }
 
-    /// Checks that every target and source belongs to an owner in this root, and that no agent key is also a
-    /// replica, owner or operator key.
+    /// Checks that every target, source and proposer belongs to an owner in this root, and that no key of an
+    /// agent, relay or proposer is also a replica, owner or operator key.
     fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
         let root_keys: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
             .chain(self.replicas.iter().map(|replica| replica.ed25519))
             .chain(self.operators.iter().map(|operator| operator.ed25519))
             .collect();
+
         let present_targets = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
         let targets = present_targets
             .clone()
@@ -147,6 +154,7 @@ impl Root {
                 known: owners.join(", "),
             });
         }
+
         if let Some(relay) = genesis.relays.iter().find(|relay| root_keys.contains(&relay.ed25519)) {
             return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
         }

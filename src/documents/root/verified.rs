@@ -68,6 +68,8 @@ impl VerifiedRoot {
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_genesis(&self.operators, genesis)?;
         let signers: BTreeSet<&str> = self.root.signing_owners(&self.envelope).collect();
+        // The genesis' relays are agreed to by signing the first root, so the owners of their sources must
+        // sign it.
         let is_first_root = self.root.v == 1;
         if is_first_root {
             for owner in genesis.owners_of_relayed_sources() {

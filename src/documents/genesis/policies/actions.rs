@@ -55,6 +55,7 @@ pub(super) fn check_approvals(action: &PolicyAction, parameters: &Parameters) ->
         return Err("a plan can require at most 64 approvals, which is the maximum number of operators");
     }
     match (needed, within) {
+        // With no approvals required, the other settings must have their defaults.
         (0, _) if action.controls.approvals == Approvals::NONE => Ok(()),
         (0, _) => Err("the approval settings have no effect because 0 approvals are required; remove them"),
         (_, Millis::ZERO) => Err("the time allowed for approvals must be more than 0"),
@@ -66,6 +67,7 @@ pub(super) fn check_approvals(action: &PolicyAction, parameters: &Parameters) ->
     }
 }
 
+/// Validates a policy's own limits on its changes, and that they suit the kind of its target.
 fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'static str> {
     let PolicyControls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
     let has_no_numeric_limits =
@@ -76,6 +78,7 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
     if *plans_per_hour == Some(0) || up.slots_per_hour == Some(0) || down.slots_per_hour == Some(0) {
         return Err("an hourly limit must be at least 1; omit it for no limit, or pause the policy");
     }
+    // The plan history does not reach further back.
     if up.after_reversal > PLAN_HISTORY_RETENTION || down.after_reversal > PLAN_HISTORY_RETENTION {
         return Err("the wait after a change in the opposite direction must be at most 1 hour");
     }
@@ -137,7 +140,9 @@ pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
     }
 }
 
+/// Validates an action's durations and limits, and that it and its fallback suit the kind of their target.
 pub(super) fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(), &'static str> {
+    // The plan that started a longer cooldown would already be dropped from the history.
     if action.cooldown > PLAN_HISTORY_RETENTION {
         return Err("cooldown must be at most 1 hour");
     }
@@ -157,6 +162,7 @@ pub(super) fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(
     check_action_fits_target(action.change, action.on_stale, kind)
 }
 
+/// Checks that a change applies to this kind of target, and that its value is within the target's limits.
 fn check_action_fits_target(
     change: ActionKind,
     on_stale: OnStale,

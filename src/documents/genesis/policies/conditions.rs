@@ -28,6 +28,7 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
         );
     }
     let Some(over) = policy.over else { return Ok(()) };
+    // A duration of silence is encoded as exactly one interval (1000 thousandths), whose length is `over`.
     if let Condition::Absence { after_milli_intervals: 1000 }
     | Condition::Inactivity { after_milli_intervals: 1000 } = policy.condition
     {
@@ -57,6 +58,7 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Validates the settings of a condition that do not depend on the rest of its policy.
 pub(super) fn check_condition(condition: &Condition) -> Result<(), &'static str> {
     match condition {
         Condition::Threshold { side: ThresholdSide::Above, enter, leave, .. } if leave > enter => Err(
@@ -109,20 +111,20 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     if detection.fires_on_single_value() && *hold > Millis::ZERO {
         return Err("this detector fires on a single value, so it cannot have a hold time (`for`)");
     }
-    let counts = policy.indicator.statistic == Statistic::Increase;
+    let reads_increase = policy.indicator.statistic == Statistic::Increase;
     match detection.as_ref() {
         DetectorSpec::BurnRate { objective, .. }
             if *objective <= Quantity::ZERO || *objective >= Quantity::ONE =>
         {
             Err("the objective must be a fraction above 0 and below 1, such as 0.999")
         }
-        DetectorSpec::BurnRate { .. } if !counts => {
+        DetectorSpec::BurnRate { .. } if !reads_increase => {
             Err("a burn rate counts errors, so the statistic must be `increase`")
         }
-        DetectorSpec::Stall { .. } if !counts => {
+        DetectorSpec::Stall { .. } if !reads_increase => {
             Err("a stall detector counts completions, so the statistic must be `increase`")
         }
-        DetectorSpec::Frozen if counts => {
+        DetectorSpec::Frozen if reads_increase => {
             Err("`frozen` applies to gauges, because a steady counter always has the same increase; use \
                  `stalls_while` for a counter")
         }
@@ -146,9 +148,9 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     }
 }
 
-/// Checks that a capacity model counts arriving jobs, and that its policy has no action other than `scale`.
-/// Also checks that a policy with the `scale` action has a capacity model as its condition, because no other
-/// condition produces a slot count.
+/// Validates a goal's settings. Checks that a capacity model or a goal counts arriving jobs as an increase,
+/// and that its policy has no action other than `scale`. Also checks that no other condition uses `scale`,
+/// because only these produce a slot count.
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     if let Condition::Goal(goal) = &policy.condition {
         goal.check(policy)?;

@@ -13,19 +13,20 @@ use crate::{
 pub const MAX_WITNESSES: usize = 8;
 
 impl Genesis {
-    /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal
-    /// also shrinks an idle pool, so their condition holds in a healthy system, and is no symptom. The same
-    /// applies to the policies that a paging expression refers to, which are included.
+    /// Returns the policies without an action or a page that only serve as input to others (since rules
+    /// version 4): the witnesses of goals, and the policies that a paging expression refers to. Their
+    /// condition can hold in a healthy system, as when a goal shrinks an idle pool, so it is no symptom.
     #[doc(hidden)]
     #[must_use]
     pub fn goal_witnesses(&self) -> BTreeSet<&str> {
+        // `counts_failures_in_a_row` stands for rules 4 here.
         let is_goal = |policy: &&Policy| {
             matches!(policy.condition, Condition::Goal(_)) && self.rules.counts_failures_in_a_row()
         };
         let actions = self.policies.iter().filter(is_goal).filter_map(|goal| goal.action.as_ref());
-        let names = actions.flat_map(|action| &action.witnesses).map(String::as_str);
-        let parts = self.page_inputs(&self.policies);
-        let witnesses = names.chain(parts).filter_map(|name| self.policy(name));
+        let witness_names = actions.flat_map(|action| &action.witnesses).map(String::as_str);
+        let page_inputs = self.page_inputs(&self.policies);
+        let witnesses = witness_names.chain(page_inputs).filter_map(|name| self.policy(name));
         witnesses.filter(|witness| self.only_reports(witness)).map(|witness| witness.name.as_str()).collect()
     }
 
@@ -35,6 +36,7 @@ impl Genesis {
     pub fn page_inputs<'a>(&self, policies: &'a [Policy]) -> Vec<&'a str> {
         let mut names = Vec::new();
         for policy in policies {
+            // The rules that count failures in a row also introduced pages.
             if let Condition::Expression { expression, .. } = &policy.condition
                 && self.rules.counts_failures_in_a_row()
                 && self.governance.asks_for_page(&policy.name)
@@ -64,18 +66,19 @@ impl Genesis {
 pub(super) fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static str> {
     let policy = &policies[index];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
-    let mut first = None;
+    let mut first_other = None;
     for (_, name) in expression.referenced_policies() {
-        let asked = referenced_policy(policies, index, name)?;
-        if first.is_none() && asked.name != policy.name {
-            first = Some(asked);
+        let referenced = referenced_policy(policies, index, name)?;
+        if first_other.is_none() && referenced.name != policy.name {
+            first_other = Some(referenced);
         }
     }
-    let has_indicators = match first {
+    let has_indicators = match first_other {
         // An expression without series copies the indicator of the first other policy that it refers to.
         Some(first) if expression.names().is_empty() => {
             others.is_empty() && policy.indicator == first.indicator
         }
+        // The policy's own indicator reads the first series, and `others` read the rest.
         Some(_) | None => others.len() + 1 == expression.names().len(),
     };
     if has_indicators {
@@ -96,13 +99,14 @@ pub fn referenced_policy<'a>(
     asking: usize,
     name: &str,
 ) -> Result<&'a Policy, &'static str> {
-    let asked = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
-    match asked {
+    let referenced = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
+    match referenced {
         None => Err("the expression refers to a policy that does not exist"),
         Some((_, policy)) if policy.recommends() => {
             Err("an expression cannot refer to a capacity model or a goal, because those produce a \
                  finding in every window, even when nothing is wrong")
         }
+        // Expressions are evaluated in order, so a later one has no result yet.
         Some((index, Policy { condition: Condition::Expression { .. }, .. })) if index > asking => {
             Err("an expression cannot refer to an expression that is declared after it; reorder the \
                  policies")
@@ -111,6 +115,7 @@ pub fn referenced_policy<'a>(
     }
 }
 
+/// Checks that an action's witnesses exist, are distinct, and may confirm the policy's symptom.
 pub(super) fn check_witnesses(
     policy: &Policy,
     action: &PolicyAction,

@@ -74,7 +74,7 @@ impl Expression {
         let mut values: Vec<StepValue> = Vec::with_capacity(self.steps.len());
         let mut operands: Vec<StepValue> = Vec::new();
         for (at, step) in self.steps.iter().enumerate() {
-            let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+            let step_operands = operands.split_off(operands.len().saturating_sub(step.operand_count()));
             let value = match step {
                 ExpressionStep::Number(number) => {
                     Some(StepValue::Number(ValueRange::from_exact_value(*number)))
@@ -83,12 +83,12 @@ impl Expression {
                     inputs.get(usize::from(*input)).copied().flatten().map(StepValue::Number)
                 }
                 ExpressionStep::Found(policy) => found(policy).map(StepValue::Condition),
-                ExpressionStep::All(_) => Some(evaluate_logical(&taken, Truth::None)),
-                ExpressionStep::Any(_) => Some(evaluate_logical(&taken, Truth::Every)),
-                ExpressionStep::Choose => Some(evaluate_conditional(&taken)),
-                ExpressionStep::Not => match taken[..] {
+                ExpressionStep::All(_) => Some(evaluate_logical(&step_operands, Truth::None)),
+                ExpressionStep::Any(_) => Some(evaluate_logical(&step_operands, Truth::Every)),
+                ExpressionStep::Choose => Some(evaluate_conditional(&step_operands)),
+                ExpressionStep::Not => match step_operands[..] {
                     [StepValue::Condition(truth)] => Some(StepValue::Condition(truth.not())),
-                    _ => first_unknown_operand(&taken),
+                    _ => first_unknown_operand(&step_operands),
                 },
                 ExpressionStep::Negate
                 | ExpressionStep::Absolute
@@ -98,9 +98,10 @@ impl Expression {
                 | ExpressionStep::Divide
                 | ExpressionStep::Min(_)
                 | ExpressionStep::Max(_)
-                | ExpressionStep::Compare(_) => first_unknown_operand(&taken)
-                    .or_else(|| evaluate_numeric(step, &numeric_operands(&taken))),
+                | ExpressionStep::Compare(_) => first_unknown_operand(&step_operands)
+                    .or_else(|| evaluate_numeric(step, &numeric_operands(&step_operands))),
             };
+            // A step without a value is recorded as the origin of the unknown result.
             let value = value.unwrap_or(StepValue::Unknown(at));
             values.push(value);
             operands.push(value);
@@ -137,11 +138,14 @@ fn evaluate_logical(operands: &[StepValue], decides: Truth) -> StepValue {
     if operands.contains(&decision) {
         return decision;
     }
-    let all_else = operands.iter().all(|operand| *operand == StepValue::Condition(decides.not()));
-    let joined = if all_else { decides.not() } else { Truth::Some };
+    let are_all_opposite = operands.iter().all(|operand| *operand == StepValue::Condition(decides.not()));
+    let joined = if are_all_opposite { decides.not() } else { Truth::Some };
+    // Without a deciding operand, one unknown operand makes the result unknown.
     first_unknown_operand(operands).unwrap_or(StepValue::Condition(joined))
 }
 
+/// Evaluates `condition ? then : otherwise`. If the condition may go either way, the result covers both
+/// branches.
 fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
     let [condition, then, otherwise] = operands else { return StepValue::Unknown(0) };
     match (condition, then, otherwise) {
@@ -177,6 +181,7 @@ fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<Ste
     number.map(StepValue::Number)
 }
 
+/// Returns whether a comparison holds for all, some or none of the pairs of values in two ranges.
 fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth {
     let less = |one: ValueRange, other: ValueRange| {
         Truth::from_always_or_never(

@@ -105,6 +105,7 @@ impl ValueRange {
             return None;
         }
         self.apply_to_endpoints(other, |one, other| {
+            // Dividing the remainder separately avoids scaling the whole dividend, which could overflow.
             let whole = one.checked_div(other)?.checked_mul(NANOS_PER_UNIT)?;
             let rest = one.checked_rem(other)?.checked_mul(NANOS_PER_UNIT)?;
             Some((

@@ -14,6 +14,7 @@ impl BorshSerialize for Goal {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { wait, counts_arrivals, work, completions, backlog, running, startup, concurrency, brake } =
             self;
+        // A goal that rules 3 allow keeps their encoding. Any other starts with a marker.
         match (work, completions) {
             (Some(work), Some(completions)) if self.has_only_the_series_of_rules_3() => {
                 (wait, work, completions).serialize(writer)?;
@@ -32,8 +33,13 @@ impl BorshDeserialize for Goal {
         let (wait, counts_arrivals, work, completions, running) = if first == EXTENSION_MARKER {
             BorshDeserialize::deserialize_reader(reader)?
         } else {
+            // In the encoding of rules 3, the first value is `wait`, and the goal counts arrivals but no
+            // running jobs.
             let (work, completions) = BorshDeserialize::deserialize_reader(reader)?;
-            (first, true, Some(work), Some(completions), None)
+            let wait = first;
+            let counts_arrivals = true;
+            let running = None;
+            (wait, counts_arrivals, Some(work), Some(completions), running)
         };
         let (backlog, startup, concurrency, brake) = BorshDeserialize::deserialize_reader(reader)?;
         let goal =
