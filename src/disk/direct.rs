@@ -42,6 +42,7 @@ impl Appender {
         let head_len = bytes.as_ptr().addr().wrapping_neg() % DIRECT_IO_ALIGNMENT;
         let mut unwritten = bytes;
         let mut written_directly = 0;
+        // Direct I/O needs an aligned file offset too. The unaligned head and tail go through the cache.
         if let Some(direct) = &self.direct
             && bytes.len() >= MIN_DIRECT_WRITE_BYTES
             && (self.file.metadata()?.len() + head_len as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)
@@ -51,6 +52,7 @@ impl Appender {
             let whole_sectors = &aligned[..aligned.len() - aligned.len() % DIRECT_IO_ALIGNMENT];
             match rustix::io::write(direct, whole_sectors) {
                 Ok(count) => written_directly = count,
+                // Nothing was written, so the cached write below covers it.
                 Err(Errno::INTR) => {}
                 // The disk's sectors are larger than `DIRECT_IO_ALIGNMENT`, so stop using direct I/O.
                 Err(Errno::INVAL) => self.direct = None,

@@ -75,6 +75,7 @@ impl FileDisk {
                 continue;
             }
             let file = File::open(item.path())?;
+            // Only clean pages can be evicted.
             file.sync_data()?;
             crate::platform::evict(&file)?;
         }
@@ -146,6 +147,7 @@ impl Disk for FileDisk {
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
         let file = self.appender_for(name)?.file();
         let length = file.metadata().map_err(to_disk_error(name))?.len();
+        // `set_len` would extend the file instead of failing.
         if bytes > length {
             let error = format!("cannot truncate the file to {bytes} bytes because it has only {length}");
             return Err(DiskError::Io { name: name.to_owned(), error });
@@ -168,8 +170,9 @@ fn create_directory(path: &Path) -> io::Result<()> {
     }
     // Sync the entry of an existing directory too: the process that created it may have been killed before
     // syncing.
-    for named in missing.iter().copied().chain([path]) {
-        let parent = named.parent().filter(|parent| !parent.as_os_str().is_empty());
+    for directory in missing.iter().copied().chain([path]) {
+        // The parent of a single relative name is the empty path, which stands for the current directory.
+        let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or_else(|| Path::new("."))) {
             Ok(parent) => parent.sync_all()?,
             // The directory already existed. If this user had created it, the parent would be readable, so
