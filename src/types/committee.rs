@@ -83,6 +83,7 @@ impl Committee {
                 }
             }
         }
+        // In the first epoch, the root's digest is the cluster ID.
         Ok(Self { cluster, root: cluster, epoch, size, members, protocol: Protocol::default(), origin: None })
     }
 

@@ -218,6 +218,7 @@ impl TryFrom<WireEnvelope> for Envelope {
 }
 
 impl WireEnvelope {
+    /// Decodes the base64 fields, and checks the body's size and the order of the signatures.
     fn decode(self, most_bytes: usize) -> Result<Envelope, WireEnvelopeError> {
         let body = decode_base64("payload", &self.payload)?;
         check_size(body.len(), most_bytes).map_err(|error| WireEnvelopeError(error.to_string()))?;

@@ -69,6 +69,7 @@ impl PublicKey {
     pub fn verify(&self, bytes: &[u8], signature: &Signature) -> Result<(), SignatureError> {
         let verify =
             || self.0.verify_strict(bytes, &ed25519_dalek::Signature::from_bytes(&signature.0)).is_ok();
+        // The cache exists only in builds for the simulator.
         #[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
         let is_valid = crate::signature_cache::verify_cached(self.to_bytes(), bytes, signature.0, verify);
         #[cfg(not(all(feature = "signature-cache", not(feature = "no-signature-cache"))))]

@@ -94,9 +94,11 @@ impl InclusionProof {
         let mut last = items - 1;
         let mut hash = leaf;
         for sibling in &self.0 {
+            // The path is longer than the tree is high.
             if last == 0 {
                 return false;
             }
+            // The sibling is on the left of a right child, and of a last node that has none on its right.
             if index % 2 == 1 || index == last {
                 hash = node_hash(sibling, &hash);
                 if index.is_multiple_of(2) {

@@ -150,8 +150,9 @@ impl FromStr for Quantity {
             None => (false, text),
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-        let decimal = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        if !decimal(whole) || !decimal(fraction) || whole.len() > 29 || fraction.len() > 9 {
+        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        // A quantity holds less than 1e29, with nine decimal places.
+        if !is_digits(whole) || !is_digits(fraction) || whole.len() > 29 || fraction.len() > 9 {
             return Err(refused());
         }
         let whole: i128 = whole.parse().map_err(|_| refused())?;

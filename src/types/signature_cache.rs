@@ -26,14 +26,14 @@ pub(crate) fn verify_cached(
     signature: [u8; 64],
     verify: impl FnOnce() -> bool,
 ) -> bool {
-    let known = CACHE.with_borrow(|answers| {
-        let (of, answer) = answers.get(&(signature, key))?;
-        (**of == *bytes).then_some(*answer)
+    let cached = CACHE.with_borrow(|answers| {
+        let (signed_bytes, is_valid) = answers.get(&(signature, key))?;
+        (**signed_bytes == *bytes).then_some(*is_valid)
     });
-    known.unwrap_or_else(|| {
-        let answer = verify();
-        cache_result(key, bytes, signature, answer);
-        answer
+    cached.unwrap_or_else(|| {
+        let is_valid = verify();
+        cache_result(key, bytes, signature, is_valid);
+        is_valid
     })
 }
 

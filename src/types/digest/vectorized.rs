@@ -46,6 +46,7 @@ pub(super) fn sha256(messages: &[&[u8]]) -> [[u8; 32]; WIDTH] {
             *block = padded_block(message, index);
         }
         compress(&mut state, &blocks);
+        // A message's digest is the state after its own last block. Longer messages continue.
         for element in (0..messages.len()).filter(|element| block_count(messages[*element]) == index + 1) {
             let words: [[u8; 4]; 8] = from_fn(|word| state[word][element].to_be_bytes());
             digests[element].copy_from_slice(words.as_flattened());
@@ -59,6 +60,7 @@ const fn block_count(message: &[u8]) -> usize {
     (message.len() + 9).div_ceil(BLOCK_BYTES)
 }
 
+/// Returns block `index` of the message with SHA-256's padding: the byte 0x80, zeros, and the length in bits.
 fn padded_block(message: &[u8], index: usize) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
     if let Some(rest) = message.get(index * BLOCK_BYTES..) {
