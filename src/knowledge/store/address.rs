@@ -90,6 +90,7 @@ impl DatabaseAddress {
         Self::parse_in(url, |name| env::var(name).ok())
     }
 
+    /// Parses a URL, and fills in missing settings from the environment, which `variable` reads.
     fn parse_in(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConnectError> {
         let (address, query) = url.split_once('?').unwrap_or((url, ""));
         let mut parameters = Parameters::new();
@@ -104,15 +105,19 @@ impl DatabaseAddress {
             parameters.insert(name.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned());
         }
         add_defaults(&mut parameters, &variable);
+
         let parse =
             |pairs: &[&str]| format!("{address}?{}", pairs.join("&")).parse().map_err(ConnectError::Url);
         let mut options: PgConnectOptions = parse(&for_sqlx)?;
         // With `hostaddr`, the host only names the server's certificate.
         for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
         let without_hostaddr = parse(&for_sqlx)?;
+        // A socket's directory is no server name, so the address is used instead.
         let is_unix_socket = without_hostaddr.get_host().starts_with('/');
         let server_name =
             if is_unix_socket { options.get_host() } else { without_hostaddr.get_host() }.to_owned();
+
+        // libpq still accepts this old variable in place of `sslmode=require`.
         if !parameters.contains_key("sslmode") && variable("PGREQUIRESSL").as_deref() == Some("1") {
             options = options.ssl_mode(PgSslMode::Require);
         }
@@ -122,11 +127,12 @@ impl DatabaseAddress {
         if !url_has_user && let Some(user) = user {
             options = options.username(&user);
         }
+
         let mut warnings = unhonoured_settings(&parameters);
         let tls = tls_settings(options.get_ssl_mode(), server_name, &parameters, &mut warnings);
         let lacks_ca_file = !matches!(tls.mode, PgSslMode::Disable)
             && parameters.get("sslrootcert").is_some_and(|file| file != "system" && tls::is_missing(file));
-        // Poolers reject this parameter. Postgres 12 and later output floats exactly without it.
+        // Poolers reject `extra_float_digits`. Postgres 12 and later output floats exactly without it.
         Ok(Self { options: options.extra_float_digits(None), warnings, lacks_ca_file, tls })
     }
 
@@ -145,11 +151,15 @@ impl DatabaseAddress {
         Box::pin(self.negotiate()).await
     }
 
+    /// Connects with or without TLS, in the order that libpq uses for each `sslmode`. If both attempts fail
+    /// under `prefer`, the first error is returned.
     async fn negotiate(&self) -> Result<PgConnection, sqlx::Error> {
         let plain = self.options.clone().ssl_mode(PgSslMode::Disable);
+        // libpq never uses TLS on a Unix socket.
         if plain.get_socket().is_some() || plain.get_host().starts_with('/') {
             return plain.connect().await;
         }
+        // This returns `Ok(None)` if the server does not offer TLS.
         let encrypted = || tls::connect(&plain, &self.tls);
         match self.tls.mode {
             PgSslMode::Disable if self.tls.needs_channel_binding => Err(sqlx::Error::Configuration(
@@ -157,14 +167,16 @@ impl DatabaseAddress {
             )),
             PgSslMode::Disable => plain.connect().await,
             PgSslMode::Allow => match plain.connect().await {
-                Err(first) if may_depend_on_tls(&first) => encrypted().await?.ok_or(first),
+                Err(first_error) if may_depend_on_tls(&first_error) => encrypted().await?.ok_or(first_error),
                 connected => connected,
             },
             PgSslMode::Prefer => match encrypted().await {
                 Ok(Some(connection)) => Ok(connection),
                 Ok(None) => plain.connect().await,
-                Err(first) if may_depend_on_tls(&first) => plain.connect().await.map_err(|_| first),
-                Err(first) => Err(first),
+                Err(first_error) if may_depend_on_tls(&first_error) => {
+                    plain.connect().await.map_err(|_| first_error)
+                }
+                Err(first_error) => Err(first_error),
             },
             PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull => {
                 let problem = "the URL requires TLS, but the server does not offer it; set `ssl = on` there";
@@ -181,12 +193,15 @@ fn may_depend_on_tls(error: &sqlx::Error) -> bool {
     matches!(code.as_deref(), Some("28000" | "08P01"))
 }
 
+/// Fills in missing parameters as libpq does: first from the environment, then from the files in
+/// `~/.postgresql`.
 fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<String>) {
     for (name, key) in VARIABLES {
         if let Some(value) = variable(key) {
             parameters.entry(name.to_owned()).or_insert(value);
         }
     }
+    // An empty value overrides its environment variable, and then counts as not set.
     parameters.retain(|_, value| !value.is_empty());
     for (name, file) in DEFAULT_FILES {
         let path = variable("HOME").map(|home| format!("{home}/.postgresql/{file}"));
@@ -198,6 +213,7 @@ fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<S
     }
 }
 
+/// Returns a warning for each setting that is not supported, unless its value is what happens anyway.
 fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, value) in parameters {
@@ -218,6 +234,8 @@ fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
     warnings
 }
 
+/// Derives the TLS settings from libpq's parameters, and adds a warning for each that cannot be followed
+/// exactly.
 fn tls_settings(
     mut mode: PgSslMode,
     server_name: String,
@@ -226,6 +244,7 @@ fn tls_settings(
 ) -> TlsSettings {
     let value = |name: &str| parameters.get(name).map(String::as_str);
     let needs_channel_binding = value("channel_binding") == Some("require");
+    // Channel binding needs TLS, so there is no fallback to plain text.
     if needs_channel_binding && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
         mode = PgSslMode::Require;
     }
@@ -239,6 +258,8 @@ fn tls_settings(
     if certificate != value("sslcert") {
         warn("sslcert names no file, so no client certificate is sent");
     }
+
+    // Choose the CAs that the server's certificate is checked against. `None` means that it is not checked.
     let authorities = match (mode, value("sslrootcert")) {
         (PgSslMode::Disable, _) | (PgSslMode::Allow | PgSslMode::Prefer | PgSslMode::Require, None) => None,
         (_, Some("system")) | (PgSslMode::VerifyFull, None) => Some(Authorities::System),
@@ -264,7 +285,7 @@ fn tls_settings(
             Some(Authorities::File(file.to_owned()))
         }
     };
-    // Anyone can get a certificate for some name from a public CA.
+    // Anyone can get a certificate for some name from a public CA, so the name must be checked too.
     if matches!(authorities, Some(Authorities::System)) {
         mode = PgSslMode::VerifyFull;
     }

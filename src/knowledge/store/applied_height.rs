@@ -56,9 +56,12 @@ impl AppliedHeight {
     }
 }
 
+/// Reads the stored log position.
 pub(crate) async fn read_applied_height(
     connection: &mut PgConnection,
 ) -> Result<AppliedHeight, StoreReadError> {
+    // Earlier releases do not maintain `signed_height`, so it counts only if it was written at the current
+    // height.
     let applied = sqlx::query!(
         r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view,
                   CASE signed_height_at WHEN height THEN signed_height END AS signed_height
@@ -78,6 +81,8 @@ pub(crate) async fn read_applied_height(
     })
 }
 
+/// Locks the `applied_height` row until the transaction ends, and returns the newest stored block.
+/// `generation` is the number that this connection got when it claimed the database.
 pub(crate) async fn lock_applied_height(
     connection: &mut PgConnection,
     generation: i64,
@@ -90,6 +95,7 @@ pub(crate) async fn lock_applied_height(
     .fetch_one(connection)
     .await
     .map_err(StatementError::error_mapper_for_table("applied_height"))?;
+    // A later connection has claimed the database.
     if newest.generation != generation {
         return Err(ApplyError::Superseded);
     }

@@ -94,6 +94,7 @@ impl StoreWriter {
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
 
+    /// Stores the blocks that are new, with their changes and history, and advances the applied height.
     async fn apply_without_timeout(
         &mut self,
         blocks: &[&AppliedBlock],
@@ -107,6 +108,7 @@ impl StoreWriter {
             .await
             .map_err(StatementError::error_mapper_for_table("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
+
         let mut new_blocks = Vec::with_capacity(blocks.len());
         for block in blocks {
             if is_next_block(&mut transaction, &newest, &block.header).await? {
@@ -123,9 +125,10 @@ impl StoreWriter {
         if new_blocks.is_empty() {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
+
         insert_headers(&mut transaction, &new_blocks).await?;
         let heights = new_blocks[0].header.height..=newest.height;
-        let mut times = Vec::with_capacity(new_blocks.len());
+        let mut block_times = Vec::with_capacity(new_blocks.len());
         for block in new_blocks {
             newest.agreed_time = insert_changes(
                 &mut transaction,
@@ -138,16 +141,20 @@ impl StoreWriter {
             for bundle in &block.bundles {
                 decisions::insert_bundle(&mut transaction, block.header.height, bundle).await?;
             }
-            times.push(newest.agreed_time);
+            block_times.push(newest.agreed_time);
         }
+
+        // `records` has one element for each block, or is empty.
         let has_history = records.len() == blocks.len();
         if has_history {
-            history::start_or_extend_period(&mut transaction, heights, times[0]..=newest.agreed_time).await?;
-            // The blocks that were already stored come first.
-            for (record, time) in records[records.len() - times.len()..].iter().zip(times) {
+            history::start_or_extend_period(&mut transaction, heights, block_times[0]..=newest.agreed_time)
+                .await?;
+            // Skip the records of the blocks that were already stored, which come first.
+            for (record, time) in records[records.len() - block_times.len()..].iter().zip(block_times) {
                 history::insert_record(&mut transaction, record, time).await?;
             }
         }
+
         let applied = applied.with_newest_block(newest);
         update_applied_height(&mut transaction, &applied).await?;
         transaction.commit().await.map_err(StatementError::error_mapper_for_table("applied_height"))?;
@@ -167,6 +174,7 @@ async fn is_next_block(
 ) -> Result<bool, ApplyError> {
     let BlockHeader { height, digest, parent, .. } = *header;
     let diverged = |height, stored, got| Err(ApplyError::Diverged { what: "the block", height, stored, got });
+    // The block is not new, so it must equal the stored one.
     if Height::ZERO < height && height <= newest.height {
         let stored = if height == newest.height {
             Some(newest.digest)
@@ -182,6 +190,7 @@ async fn is_next_block(
     if height != newest.height.next() {
         return Err(ApplyError::OutOfOrder { expected: newest.height.next(), got: height });
     }
+    // An empty database has no digest to compare the parent with.
     if newest.height > Height::ZERO && parent != newest.digest {
         return diverged(newest.height, newest.digest, parent);
     }
@@ -235,6 +244,7 @@ async fn insert_changes(
     may_pack: bool,
 ) -> Result<UnixMillis, ApplyError> {
     let height = to_bigint_checked("block_headers", "height", block.header.height.number())?;
+    // Changes that can be numerous are collected here, and inserted in batches at the end.
     let mut findings = FindingRows::default();
     let mut rows = PlanRows::default();
     let mut refusals = RefusalRows::default();

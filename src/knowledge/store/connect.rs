@@ -164,6 +164,8 @@ impl StoreWriter {
         Self::connect_to(url, identity, window, process, found, &[EXPIRE_WHEN_IDLE]).await
     }
 
+    /// Connects, checks the database, takes the writer lock, migrates if necessary, and reads the stored log
+    /// position. `more_settings` are SQL statements that configure the session.
     async fn connect_to(
         url: &str,
         identity: StoreIdentity,
@@ -179,6 +181,7 @@ impl StoreWriter {
         let mut connection = connection.await?;
         with_timeout(CONNECTION_CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &address)).await?;
         with_timeout(CONNECTION_CHECK_TIMEOUT, configure_session(&mut connection, more_settings)).await?;
+
         let needs_migration = with_timeout(
             CONNECTION_CHECK_TIMEOUT,
             check_database_and_lock(&mut connection, identity, expected),
@@ -187,6 +190,7 @@ impl StoreWriter {
         if needs_migration {
             with_timeout(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
         }
+
         let (generation, applied, gap) = with_timeout(CONNECTION_CHECK_TIMEOUT, async {
             let generation = register_database_owner(&mut connection, identity).await?;
             link_epoch_genesis(&mut connection, identity).await?;
@@ -287,13 +291,15 @@ async fn refuse_transaction_pooler(
     address: &DatabaseAddress,
 ) -> Result<(), ConnectError> {
     let ours = backend_pid(connection).await.map_err(ConnectError::from_connect_error)?;
-    let second = async {
+    let open_second = async {
         let mut second = address.connect().await.ok()?;
+        // An open transaction keeps its backend, so a pooler must give the first connection another one.
         sqlx::raw_sql("BEGIN").execute(&mut second).await.ok()?;
         let theirs = backend_pid(&mut second).await.ok()?;
         Some((second, theirs))
     };
-    let Ok(Some((second, theirs))) = tokio::time::timeout(POOLER_TIMEOUT, second).await else {
+    // If no second session is available, assume that there is no such pooler.
+    let Ok(Some((second, theirs))) = tokio::time::timeout(POOLER_TIMEOUT, open_second).await else {
         return Ok(());
     };
     let is_shared =
@@ -319,9 +325,11 @@ async fn check_database_and_lock(
     check_server(connection).await?;
     check_tables_complete(connection, expected).await?;
     check_owner(connection, identity).await?;
+    // `|` runs both checks, because each can also reject the database.
     let needs_migration = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
         | has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
-    // A backend that waits for a lock then notices within 2 s that its client is gone. Not every system can.
+    // This makes a backend that waits for a lock notice within 2 s that its client is gone. Errors are
+    // ignored, because not every operating system supports it.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
     let is_free = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "free!""#, WRITER_LOCK_ID)
         .fetch_one(&mut *connection)
@@ -361,6 +369,7 @@ async fn check_tables_complete(
     if has_key { Ok(()) } else { Err(ConnectError::Restoring) }
 }
 
+/// Rejects a server that is too old, or a database whose encoding is not UTF-8.
 async fn check_server(connection: &mut PgConnection) -> Result<(), ConnectError> {
     let server = sqlx::query!(
         r#"SELECT current_setting('server_version_num')::integer AS "number!",
@@ -382,6 +391,7 @@ async fn check_server(connection: &mut PgConnection) -> Result<(), ConnectError>
 /// Rejects a database that belongs to another replica, before anything is written. The identity columns are
 /// the same in every schema version.
 async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> Result<(), ConnectError> {
+    // A new database has no owner yet.
     if !has_table(connection, "replica_meta").await? {
         return Ok(());
     }
@@ -397,10 +407,12 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     let cluster = row.decode_digest("cluster", &owner.cluster)?;
     let epoch = Epoch::new(row.decode_counter("epoch", owner.epoch)?);
     let replica = row.decode_replica_index("replica", owner.replica)?;
+    // The key identifies a replica across epochs, in which its index can change.
     let is_same_replica = match owner.keyid {
         Some(keyid) => row.decode_digest("keyid", &keyid)? == identity.key,
         None => replica == identity.replica,
     };
+    // A database from a later epoch means that this replica's data directory is out of date.
     let is_ours = cluster == identity.cluster && is_same_replica && epoch <= identity.epoch;
     if is_ours { Ok(()) } else { Err(ConnectError::WrongReplica { cluster, epoch, replica }) }
 }
@@ -470,6 +482,7 @@ async fn describe_lock_holder(connection: &mut PgConnection) -> Result<String, C
     Ok(format!("{name} (session {} from {}{since})", session.pid, session.from))
 }
 
+/// Runs the pending migrations without a statement timeout.
 async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     let to_connect_error = |error| ConnectError::Migrate(MigrateError::Execute(error));
     // A migration may scan whole tables, so only the lock timeout remains in effect.
@@ -478,7 +491,7 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     for migrations in [&MIGRATIONS, &*ADDITIVE_MIGRATIONS] {
         migrations.run_direct(None, &mut *connection, false).await.map_err(ConnectError::Migrate)?;
     }
-    // `RESET` would restore the server's timeout, and not this session's.
+    // Restore the timeout by applying the settings again. `RESET` would restore the server's default instead.
     sqlx::raw_sql(SESSION_SETTINGS).execute(connection).await.map_err(to_connect_error)?;
     Ok(())
 }

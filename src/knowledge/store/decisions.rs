@@ -99,6 +99,7 @@ impl StoreWriter {
             .unwrap_or(Err(RecordHeadError::TimedOut(APPLY_TIMEOUT)))
     }
 
+    /// Inserts a certified head, or adds its certificate to the stored head if their digests match.
     async fn record_head_without_timeout(
         &mut self,
         certified: &Certified<Head>,
@@ -108,7 +109,7 @@ impl StoreWriter {
         let counter = |column, value: u64| {
             i64::try_from(value).map_err(|_| RecordHeadError::OutOfRange { column, value })
         };
-        let same = sqlx::query_scalar!(
+        let has_same_digest = sqlx::query_scalar!(
             r#"INSERT INTO heads AS h (epoch, shard, number, digest, agreed_time, body, envelope)
                VALUES ($1, $2, $3, $4, from_unix_ms($5), $6, $7)
                ON CONFLICT (shard, epoch, number) DO UPDATE
@@ -128,7 +129,7 @@ impl StoreWriter {
         .fetch_one(&mut self.connection)
         .await
         .map_err(StatementError::error_mapper_for_table("heads"))?;
-        if same { Ok(()) } else { Err(RecordHeadError::Diverged { certified: digest }) }
+        if has_same_digest { Ok(()) } else { Err(RecordHeadError::Diverged { certified: digest }) }
     }
 }
 
@@ -288,7 +289,7 @@ pub(crate) async fn insert_shadow_plan_outcome(
     Ok(())
 }
 
-/// Stores a state that an agent observed, and that neither a receipt nor a manual change records.
+/// Stores the state of a target that an agent observed. All other kinds of `update` are ignored here.
 pub(crate) async fn insert_observed_state(
     connection: &mut PgConnection,
     position: ChangePosition,
@@ -427,6 +428,7 @@ impl RefusalRows {
         self.push(position, "malformed", "malformed", None, RefusalSubject::default());
     }
 
+    /// Counts a refusal. Identical refusals share one row, which has the position of the first.
     fn push(
         &mut self,
         position: ChangePosition,
@@ -440,6 +442,7 @@ impl RefusalRows {
         counted.or_insert(RefusalCount { first: position.ordinal, commands: 0 }).commands += 1;
     }
 
+    /// Stores the block's refusals with one statement.
     pub(crate) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
         if self.0.is_empty() {
             return Ok(());

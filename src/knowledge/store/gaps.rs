@@ -48,6 +48,7 @@ impl StoreWriter {
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
 
+    /// Records the gap up to the checkpoint, stores the checkpoint's plans, and advances the applied height.
     async fn skip_without_timeout(
         &mut self,
         checkpoint: &StoreCheckpoint,
@@ -68,6 +69,8 @@ impl StoreWriter {
         let height = to_bigint_checked("log_gaps", "last_height", checkpoint.height.number())?;
         let position =
             ChangePosition { height, ordinal: 0, agreed_time: checkpoint.agreed_time, window: self.window };
+
+        // A target's newest plan may be from before the gap, and so already stored.
         let mut rows = PlanRows::default();
         for plan in &checkpoint.plans {
             if !has_plan(&mut transaction, plan.digest()).await? {

@@ -20,6 +20,8 @@ pub(crate) async fn start_or_extend_period(
     heights: RangeInclusive<Height>,
     times: RangeInclusive<UnixMillis>,
 ) -> Result<(), StatementError> {
+    // Extend the period that ends just before these blocks. If there is none, blocks were skipped: end the
+    // open reasons and thresholds where the records end, and start a new period.
     sqlx::query!(
         "WITH extended AS (
              UPDATE recorded_periods SET last_height = $2, until = from_unix_ms($4)
@@ -45,7 +47,7 @@ pub(crate) async fn start_or_extend_period(
     Ok(())
 }
 
-/// Stores the record of a block that ended at agreed time `now`.
+/// Stores the history entries, thresholds and reasons of a block that ended at agreed time `now`.
 pub(crate) async fn insert_record(
     connection: &mut PgConnection,
     record: &BlockRecord,
@@ -59,12 +61,15 @@ pub(crate) async fn insert_record(
     if let Some((since, thresholds)) = &record.thresholds {
         replace_thresholds(connection, *since, thresholds).await?;
     }
+
+    // A complete record lists every policy, so even an empty one ends the reasons of removed policies.
     if record.reasons.is_empty() && !record.is_complete {
         return Ok(());
     }
     let policies: Vec<String> = record.reasons.iter().map(|reason| reason.policy.clone()).collect();
     let keys: Vec<String> = record.reasons.iter().map(Explanation::key).collect();
-    // `EXCEPT` sorts or hashes both sides, whatever the planner estimates for the arrays.
+    // End each current reason that has changed or, for a complete record, is no longer listed. `EXCEPT` stays
+    // fast whatever the planner estimates for the arrays, because it sorts or hashes both sides.
     sqlx::query!(
         "UPDATE policy_reasons SET until = from_unix_ms($1) WHERE until IS NULL AND policy = ANY (ARRAY(
              SELECT policy FROM (
@@ -84,6 +89,7 @@ pub(crate) async fn insert_record(
     Ok(())
 }
 
+/// Adds these reasons as current. A policy that still has a current reason keeps it.
 async fn insert_reasons(
     connection: &mut PgConnection,
     reasons: &[Explanation],
@@ -162,6 +168,7 @@ async fn replace_thresholds(
     Ok(())
 }
 
+/// Stores history entries of one block, numbered from `first_ordinal`. `entries` must not be empty.
 async fn insert_entries(
     connection: &mut PgConnection,
     entries: &[HistoryEntry],
@@ -193,12 +200,13 @@ async fn insert_entries(
     Ok(())
 }
 
-/// Deletes up to `most` each of the findings, reasons and thresholds that ended before the oldest stored window, if
-/// that window starts before `oldest_day_ends`. Returns the largest of the counts.
+/// Deletes up to `limit` each of the findings, reasons and thresholds that ended before the oldest stored
+/// window, and returns the largest count. It deletes nothing unless that window starts before
+/// `oldest_day_ends`, because nothing has expired in a younger database.
 pub(crate) async fn remove_expired(
     connection: &mut PgConnection,
     oldest_day_ends: UnixMillis,
-    most: i64,
+    limit: i64,
 ) -> Result<i64, StatementError> {
     sqlx::query_scalar!(
         r#"WITH oldest AS (
@@ -220,7 +228,7 @@ pub(crate) async fn remove_expired(
            SELECT greatest((SELECT count(*) FROM old_entries), (SELECT count(*) FROM old_reasons),
                            (SELECT count(*) FROM old_thresholds)) AS "rows!""#,
         to_timestamp_ms(oldest_day_ends),
-        most,
+        limit,
     )
     .fetch_one(connection)
     .await

@@ -51,6 +51,8 @@ struct PackedRow {
 }
 
 impl PackedRow {
+    /// Stores an interval compactly: its median as an integer of billionths if that fits, and its bounds only
+    /// if they differ from the median.
     fn set(&mut self, position: i64, Interval { low, median, high }: &Interval) {
         let billionths = i64::try_from(median.as_nanos()).ok();
         self.billionths.set(position, billionths);
@@ -71,6 +73,7 @@ pub(crate) async fn insert_values(
     mut values: Vec<(i64, Statistic, &Interval)>,
 ) -> Result<(), StatementError> {
     values.sort_unstable_by_key(|(series, ..)| *series);
+    // A row holds one statistic of consecutive series. It is keyed by its first series ID.
     let mut rows: BTreeMap<(i64, Statistic), PackedRow> = BTreeMap::new();
     for (series, statistic, interval) in values {
         let position = series % i64::from(ENTRIES_PER_ROW);
@@ -99,6 +102,8 @@ pub(crate) async fn insert_values(
     Ok(())
 }
 
+/// Stores a window's readings in packed rows. Each row holds consecutive indicators, and is keyed by the
+/// first.
 pub(crate) async fn insert_readings(
     connection: &mut PgConnection,
     start_ms: i64,

@@ -115,6 +115,7 @@ async fn insert_plans(
     Ok(())
 }
 
+/// Stores each plan's signed envelope, and a row for each of its signatures.
 async fn insert_certificates(
     connection: &mut PgConnection,
     rows: &[(ChangePosition, &Certified<Plan>)],
@@ -187,9 +188,10 @@ async fn insert_receipts(
 /// later attempt does not change a plan that is applied or rolled back.
 async fn update_states(connection: &mut PgConnection, rows: &[ReceiptRow<'_>]) -> Result<(), StatementError> {
     // For a late receipt, a newer one from the same agent has already set the state.
-    let newest =
+    let in_order =
         Vec::from_iter(rows.iter().filter(|row| row.order == ReceiptOrder::Newest).map(|row| row.receipt));
-    let runs = Vec::from_iter(newest.chunk_by(|one, next| one.outcome.as_str() == next.outcome.as_str()));
+    // Consecutive receipts with the same outcome share one statement, which preserves their order.
+    let runs = Vec::from_iter(in_order.chunk_by(|one, next| one.outcome.as_str() == next.outcome.as_str()));
     for receipts in runs {
         sqlx::query!(
             "UPDATE plans SET state = $2 WHERE digest = ANY ($1)
@@ -205,6 +207,7 @@ async fn update_states(connection: &mut PgConnection, rows: &[ReceiptRow<'_>]) -
     Ok(())
 }
 
+/// Sets the evaluated effects of plans. Consecutive rows with the same effect and time share one statement.
 async fn update_effects(connection: &mut PgConnection, rows: &[EffectRow]) -> Result<(), StatementError> {
     let runs = Vec::from_iter(rows.chunk_by(|one, next| one.effect == next.effect && one.at == next.at));
     for effects in runs {

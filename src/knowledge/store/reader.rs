@@ -123,6 +123,7 @@ impl ArchiveReader {
         limit: usize,
     ) -> Result<Vec<(Height, Vec<u8>)>, ConnectError> {
         let rows = self.read(ArchiveQuery::Documents { kind, from, skip, limit }).await?;
+        // Each row is the height as eight big-endian bytes, followed by the envelope.
         let split = |row: &Vec<u8>| {
             let (height, envelope) = row.split_first_chunk()?;
             Some((Height::new(u64::from_be_bytes(*height)), envelope.to_vec()))
@@ -153,10 +154,12 @@ impl ArchiveReader {
         Ok(self.read(query).await?.pop().unwrap_or_default())
     }
 
+    /// Runs a query on the shared connection. The timeout includes the wait for other queries.
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
         let deadline = Instant::now() + READ_TIMEOUT;
         let timed_out = || ConnectError::TimedOut(READ_TIMEOUT);
         let mut session = timeout_at(deadline, self.session.lock()).await.map_err(|_| timed_out())?;
+        // Fail at once after a recent timeout, so that a series of requests does not wait for each one.
         if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF_AFTER_TIMEOUT) {
             return Err(timed_out());
         }
@@ -170,6 +173,7 @@ impl ArchiveReader {
         Ok(rows)
     }
 
+    /// Runs a query on the idle connection, or else on a new one. Returns that connection with the rows.
     async fn run(
         &self,
         idle: Option<PgConnection>,

@@ -31,7 +31,8 @@ impl StoreWriter {
         with_apply_timeout(self.query_newest_documents(i64::try_from(bundles).unwrap_or(i64::MAX))).await
     }
 
-    async fn query_newest_documents(&mut self, bundles: i64) -> Result<NewestDocuments, StatementError> {
+    /// Reads the newest plans and up to `max_bundles` of the newest bundles, and returns both oldest first.
+    async fn query_newest_documents(&mut self, max_bundles: i64) -> Result<NewestDocuments, StatementError> {
         let mut plans = sqlx::query_scalar!(
             "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
              ORDER BY p.height DESC, p.target LIMIT $1",
@@ -40,13 +41,14 @@ impl StoreWriter {
         .fetch_all(&mut self.connection)
         .await
         .map_err(StatementError::error_mapper_for_table("plans"))?;
+        // The newest bundle is loaded even if it alone exceeds the size limit.
         let mut bundles = sqlx::query_scalar!(
             "SELECT bundle FROM evidence_bundles JOIN (
                  SELECT digest, row_number() OVER newest AS rank, sum(octet_length(bundle)) OVER newest AS bytes
                  FROM evidence_bundles WINDOW newest AS (ORDER BY height DESC, digest)) AS sized USING (digest)
              WHERE rank <= $1 AND (rank = 1 OR bytes <= $2) ORDER BY rank",
-            bundles,
-            MAX_TOTAL_BUNDLE_BYTES,
+            max_bundles,
+ MAX_TOTAL_BUNDLE_BYTES,
         )
         .fetch_all(&mut self.connection)
         .await

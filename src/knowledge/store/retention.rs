@@ -84,18 +84,21 @@ impl StoreWriter {
         now: UnixMillis,
     ) -> Result<SweepOutcome, ApplyError> {
         with_apply_timeout(self.create_day_partitions(now)).await?;
-        let mut oldest = retention_start(keep_days, now);
-        let mut swept = self.drop_partitions_before(oldest).await?;
+        let mut keep_from = retention_start(keep_days, now);
+        let mut swept = self.drop_partitions_before(keep_from).await?;
         let heads = self.sweep_heads(keep_days, now).await?;
+
+        // Drop a day early only after all expired days are gone, because that may already free enough space.
         if !swept.has_more
             && let Some(day) = with_apply_timeout(self.oldest_day_if_over_budget(now)).await?
         {
-            oldest = oldest.max(day.plus(DAY));
-            let dropped = self.drop_partitions_before(oldest).await?.dropped;
+            keep_from = keep_from.max(day.plus(DAY));
+            let dropped = self.drop_partitions_before(keep_from).await?.dropped;
             swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
-        let rows = with_apply_timeout(self.remove_old_rows(oldest.plus(DAY))).await?;
-        let expired = history::remove_expired(&mut self.connection, oldest.plus(DAY), ROWS_PER_SWEEP);
+
+        let rows = with_apply_timeout(self.remove_old_rows(keep_from.plus(DAY))).await?;
+        let expired = history::remove_expired(&mut self.connection, keep_from.plus(DAY), ROWS_PER_SWEEP);
         let rows = rows.max(with_apply_timeout(expired).await?);
         let series = with_apply_timeout(self.remove_unused_series()).await?;
         // A deletion that reached its limit may have left rows behind.
@@ -134,6 +137,7 @@ impl StoreWriter {
         }
         let days_since_epoch = usage.day.and_then(|day| u64::try_from(day).ok());
         let oldest_day = days_since_epoch.map(|days| UnixMillis::ZERO.plus(DAY.times(days)));
+        // Only a day that has ended can be dropped.
         let day = oldest_day.filter(|start| start.plus(DAY) <= now);
         if day.is_some() {
             tracing::info!(
@@ -236,8 +240,10 @@ impl StoreWriter {
         self.drop_partitions_before(UnixMillis::ZERO).await
     }
 
+    /// Drops a limited number of the partitions that precede `day` or were left detached.
     async fn drop_partitions_before(&mut self, day: UnixMillis) -> Result<SweepOutcome, ApplyError> {
         let old = with_apply_timeout(self.tables_to_drop(day)).await?;
+        // A list that has reached its limit may be incomplete.
         let has_more = i64::try_from(old.len()).is_ok_and(|count| count == TABLES_PER_SWEEP);
         let mut dropped = 0;
         for table in old {
@@ -284,9 +290,11 @@ impl StoreWriter {
         .map_err(StatementError::error_mapper_for_table("merged_windows"))
     }
 
+    /// Detaches a partition, unless it has no parent any more, and drops it.
     async fn drop_day_partition(&mut self, table: OldTable) -> Result<(), ApplyError> {
         let OldTable { name, parent, is_pending } = table;
         if let Some(parent) = parent {
+            // `FINALIZE` completes a concurrent detach that was interrupted.
             let how = if is_pending { "FINALIZE" } else { "CONCURRENTLY" };
             with_apply_timeout(
                 self.execute_ddl(format!("ALTER TABLE {parent} DETACH PARTITION {name} {how}")),

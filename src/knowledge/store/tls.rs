@@ -55,6 +55,7 @@ pub(crate) async fn connect(
     let mut socket = TcpStream::connect((without_brackets(plain.get_host()), plain.get_port())).await?;
     socket.set_nodelay(true)?;
     socket.write_all(&TLS_REQUEST).await?;
+    // Postgres answers with one byte: `S` to start TLS, or `N` if it does not offer it.
     match socket.read_u8().await? {
         b'S' => {}
         b'N' => return Ok(None),
@@ -95,6 +96,7 @@ enum TlsSettingsError {
 }
 
 impl TlsSettings {
+    /// Reads the CAs and the client certificate, and builds the TLS configuration for one connection.
     fn client_config(&self) -> Result<ClientConfig, TlsSettingsError> {
         let trusted = match &self.authorities {
             None => None,
@@ -112,6 +114,7 @@ impl TlsSettings {
                 Some(identity.map_err(TlsSettingsError::InvalidClientCertificate)?)
             }
             (Some(_), None) => return Err(TlsSettingsError::MissingKey),
+            // As in libpq, a key without a certificate is ignored.
             (None, _) => None,
         };
         let verifier = Verifier { trusted, checks_name: matches!(self.mode, PgSslMode::VerifyFull) };
@@ -142,6 +145,7 @@ fn refusal(problem: String) -> sqlx::Error {
     sqlx::Error::Configuration(problem.into())
 }
 
+/// Turns a TLS error into a refusal that names the settings to check. Other I/O errors are passed on.
 fn explain_failure(error: io::Error) -> sqlx::Error {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(cause @ rustls::Error::InvalidCertificate(_)) => {
@@ -154,6 +158,8 @@ fn explain_failure(error: io::Error) -> sqlx::Error {
     }
 }
 
+/// Opens an sqlx connection over an established TLS stream. sqlx accepts no such stream, so it connects to a
+/// private Unix socket that is forwarded to `server`.
 async fn connect_through(
     server: TlsStream<TcpStream>,
     plain: PgConnectOptions,
@@ -165,13 +171,15 @@ async fn connect_through(
     if cfg!(not(target_os = "linux")) {
         fs::create_dir(&directory)?;
     }
+    // sqlx derives this file name from the directory and the port.
     let listener = UnixListener::bind(directory.join(format!(".s.PGSQL.{}", plain.get_port())))?;
     let forwarding = tokio::spawn(forward(listener, server));
     let connected = plain.socket(&directory).connect().await;
     if cfg!(not(target_os = "linux")) {
         fs::remove_dir_all(&directory)?;
     }
-    // Under TLS 1.3, a server refuses a client certificate only after the handshake.
+    // Under TLS 1.3, a server refuses a client certificate only after the handshake. sqlx then sees just a
+    // closed socket, and the forwarding task has the cause.
     if matches!(connected, Err(sqlx::Error::Io(_)))
         && let Ok(Err(cause)) = forwarding.await
     {
@@ -192,6 +200,8 @@ async fn forward(listener: UnixListener, server: TlsStream<TcpStream>) -> io::Re
     }
 }
 
+/// Accepts the first connection from this process. Others are dropped, because they could use the TLS
+/// session.
 async fn accept_own_process(listener: UnixListener) -> io::Result<UnixStream> {
     loop {
         let (client, _) = listener.accept().await?;

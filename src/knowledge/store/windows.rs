@@ -45,6 +45,8 @@ pub(crate) async fn insert_window(
         .execute(&mut *connection)
         .await
         .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
+
+    // A replica that may have missed only certain sources is a full reporter, and those sources are listed.
     let mut reporters = Vec::new();
     let mut partial_reporters = Vec::new();
     let mut missed_sources: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -79,6 +81,7 @@ pub(crate) async fn insert_window(
     .execute(&mut *connection)
     .await
     .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
+
     if may_pack && closed.readings.len() > MAX_UNPACKED_READINGS {
         packed_windows::insert_readings(connection, start_ms, &closed.readings).await?;
     } else {
@@ -96,6 +99,7 @@ struct ReadingColumns {
     learned_interval_ms: Vec<Option<i64>>,
 }
 
+/// Stores a window's readings, one row for each, numbered by their position.
 async fn insert_readings(
     connection: &mut PgConnection,
     start_ms: i64,
@@ -131,6 +135,8 @@ async fn insert_readings(
     Ok(())
 }
 
+/// Stores the statistics of a window's series, one row for each value. Those of a large window are packed
+/// into arrays if `may_pack` allows it.
 async fn insert_values(
     connection: &mut PgConnection,
     start_ms: i64,
@@ -149,9 +155,10 @@ async fn insert_values(
     if may_pack && values.len() > MAX_UNPACKED_VALUES {
         // Keep one value of each statistic as a plain row, because released dashboards list the statistics from
         // `window_values`.
-        let mut listed = BTreeSet::new();
-        let others = values.extract_if(.., |(_, statistic, _)| !listed.insert(*statistic)).collect();
-        packed_windows::insert_values(connection, start_ms, others).await?;
+        let mut seen_statistics = BTreeSet::new();
+        let to_pack =
+            values.extract_if(.., |(_, statistic, _)| !seen_statistics.insert(*statistic)).collect();
+        packed_windows::insert_values(connection, start_ms, to_pack).await?;
     }
     for rows in values.chunks(ROWS_PER_STATEMENT) {
         insert_value_rows(connection, start_ms, rows).await?;

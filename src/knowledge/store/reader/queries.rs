@@ -34,6 +34,7 @@ pub(super) enum ArchiveQuery<'a> {
 }
 
 impl ArchiveQuery<'_> {
+    /// Runs the query, and returns the bytes of each row.
     #[expect(clippy::too_many_lines, reason = "one arm for each query")]
     pub(super) async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
         match self {
@@ -100,6 +101,8 @@ impl ArchiveQuery<'_> {
             .fetch_all(connection)
             .await
             .map_err(StatementError::error_mapper_for_table("policy_reasons")),
+            // One JSON array: the recorded periods, the start of the oldest window, the last confirmed cycle
+            // up to `at`, and whether the log has gaps.
             Self::Periods { at } => sqlx::query_scalar!(
                 r#"SELECT convert_to(json_build_array(
                        (SELECT coalesce(json_agg(json_build_array(
@@ -159,13 +162,16 @@ async fn fetch_documents(
 const VALUES_PER_PAGE: i64 = 20_000;
 const MAX_WINDOWS_PER_PAGE: i64 = 2_000;
 
+/// Returns one row: a page of confirmed windows with these statistics of these metrics, as JSON.
 async fn fetch_windows(
     connection: &mut PgConnection,
     period: &Range<UnixMillis>,
     metrics: &[String],
     statistics: &[String],
 ) -> Result<Vec<Vec<u8>>, StatementError> {
-    // Values are looked up per window, because a range scan would also read all other metrics.
+    // `s` is the matching series, and `w` the page's windows, of which there are fewer if there are many
+    // series. A source counts as missed if at least a third of the reports may have missed it. Values are
+    // looked up per window, because a range scan would also read all other metrics.
     sqlx::query_scalar!(
         r#"WITH s AS MATERIALIZED (
                SELECT id, source, name, attributes, resource FROM series WHERE name = ANY ($3)

@@ -25,6 +25,7 @@ pub(super) struct Verifier {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Checks the issuer and the name, each only if `sslmode` asks for it.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -38,6 +39,8 @@ impl ServerCertVerifier for Verifier {
         }
         if self.checks_name {
             match verify_server_name(&ParsedCertificate::try_from(end_entity)?, name) {
+                // Like libpq, accept a matching common name if the certificate has no alternative names of
+                // the host's kind.
                 Err(error)
                     if lacks_names_like(name, &error) && has_common_name(end_entity, &name.to_str()) => {}
                 verified => verified?,
@@ -87,8 +90,10 @@ fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
     })
 }
 
+/// Returns the first common name in a certificate's DER-encoded subject.
 fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
     loop {
+        // The subject is a list of sets, each with an attribute that consists of an identifier and a value.
         let (set, rest) = split_der_value(subject)?;
         let (attribute, _) = split_der_value(set)?;
         if let Some(value) = attribute.strip_prefix(&COMMON_NAME) {
@@ -101,6 +106,7 @@ fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
 
 /// Returns the contents of the first value, if it has fewer than 256 bytes, and the bytes after it.
 fn split_der_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    // A value starts with a tag, followed by its length: one byte below 0x80, or 0x81 and one byte.
     match bytes {
         [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
             rest.split_at_checked(usize::from(*length))
