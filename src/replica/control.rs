@@ -141,7 +141,7 @@ impl ControlTask {
     pub(crate) async fn run(
         cycle: Cycle,
         feed: Feed,
-        around: ControlContext,
+        context: ControlContext,
         mut recovered: ControlRecoveryData,
         http: String,
     ) -> ControlExit {
@@ -151,15 +151,17 @@ impl ControlTask {
             has_checkpoint: recovered.base.is_some(),
             previous_report: recovered.reported.take(),
             follows_previous_epoch: recovered.previous_feed.is_some(),
-            store_lag_max_blocks: around.store_lag_max,
+            store_lag_max_blocks: context.store_lag_max,
         };
-        let (mut control, mut inputs) = around.into_control(CycleDriver::new(cycle, start, now), feed);
+        let (mut control, mut inputs) = context.into_control(CycleDriver::new(cycle, start, now), feed);
         let height = recovered.height();
         control.replay(recovered, now).await;
         control.events.emit_ready(http, height);
-        let beat = ReportSchedule::check_interval(&control.driver.cycle().state().genesis().parameters);
-        let mut beats = tokio::time::interval(Duration::from_millis(beat.as_millis()));
-        beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
+        let tick_interval =
+            ReportSchedule::check_interval(&control.driver.cycle().state().genesis().parameters);
+        let mut ticks = tokio::time::interval(Duration::from_millis(tick_interval.as_millis()));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = inputs.consensus.recv() => match event {
@@ -171,7 +173,7 @@ impl ControlTask {
                 Some(question) = inputs.questions.recv() => {
                     control.on_call.answer(question, control.driver.cycle(), &control.status_builder);
                 }
-                _ = beats.tick() => if let Err(exit) = control.run_periodic_work().await { return exit },
+                _ = ticks.tick() => if let Err(exit) = control.run_periodic_work().await { return exit },
                 () = wait_for_stop(&mut inputs.stop) => {
                     control.report_closing_windows().await;
                     return ControlExit::Stopped;
@@ -181,12 +183,21 @@ impl ControlTask {
         }
     }
 
+    /// Restores the served documents and folds the journal's blocks again, without emitting events.
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "replay", skip_all, fields(blocks = recovered.blocks.len())
     )]
     async fn replay(&mut self, recovered: ControlRecoveryData, started_at: UnixMillis) {
-        let ControlRecoveryData { base, blocks, torn, served, previous_feed, restoring, .. } = recovered;
+        let ControlRecoveryData {
+            base: checkpoint_record,
+            blocks,
+            torn,
+            served,
+            previous_feed,
+            restoring,
+            ..
+        } = recovered;
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
@@ -196,29 +207,35 @@ impl ControlTask {
         if let Some(previous) = previous_feed {
             self.feed.inherit_documents(&previous);
         }
-        if let Some(base) = &base {
-            self.store.reset_to_height(base.checkpoint.height());
+        // The first replayed block follows the checkpoint, so the store's queue must start there.
+        if let Some(checkpoint_record) = &checkpoint_record {
+            self.store.reset_to_height(checkpoint_record.checkpoint.height());
         }
         for committed in blocks {
             self.commit(&committed).await;
         }
+
         self.events.set_replaying(false);
         self.on_call.finish_replay();
         self.driver.finish_replay(started_at);
         self.execute_outputs().await;
         self.windows.finish_replay(self.driver.cycle());
         self.publish_status();
+        // This signals that the API now shows the recovered state.
         drop(restoring);
     }
 
     /// Polls consensus, the peer links and the store for the driver and the status, and starts a tick.
     async fn run_periodic_work(&mut self) -> Result<(), ControlExit> {
         let (now, step) = clock::steady_clock_and_step();
+        // After a large step back, the schedule and the monitor would wait for the old time, so the tasks
+        // restart.
         if self.latest_time.since(now) > clock::FAR_STEP {
             return Err(ControlExit::ClockSetBack);
         }
         self.latest_time = self.latest_time.max(now);
         self.status_builder.record_clock_step(step);
+
         let consensus = self.consensus.borrow().clone();
         let links = self.links.status();
         let store = self.store.progress();
@@ -230,6 +247,7 @@ impl ControlTask {
             committed: consensus.height,
             stored: store.as_ref().map(|store| store.applied),
         });
+
         let was_overloaded = self.driver.is_overloaded();
         self.driver.handle_tick(now);
         if self.driver.is_overloaded() && !was_overloaded {
@@ -238,6 +256,7 @@ impl ControlTask {
                 "this replica is overloaded, and retries only some plans until it catches up; check its CPU load"
             );
         }
+
         let blockers = self.driver.blockers();
         let state = self.driver.cycle().state();
         self.status_builder.poll_components(&consensus, &links, store, blockers, state, now);
@@ -250,10 +269,13 @@ impl ControlTask {
         Ok(())
     }
 
+    /// Updates the status of the sources, and signs and submits this replica's report of a closed window.
+    /// `closed` is `None` if the monitor had already closed the window.
     fn report_window(&mut self, closed: Option<WindowResult>) {
         let Some(closed) = closed else { return };
         self.status_builder.update_sources(&self.windows.ingest_counts(), self.windows.catalog());
         self.published.publish_ingested_series(self.windows.unselected_series(), self.windows.catalog());
+
         let window = closed.window;
         let series = closed.summary.series.len();
         let unseen = closed.unseen.clone();
@@ -273,6 +295,7 @@ impl ControlTask {
         }
         tracing::debug!(target: LOG_TARGET, %window, series, ?unseen, "reporting");
         self.times.record_report(window, now);
+        // The window is complete only if no source's samples may have been missed.
         if unseen.is_empty() && !lacks_history {
             self.status_builder.set_complete_window(window);
         }
@@ -287,6 +310,7 @@ impl ControlTask {
         }
     }
 
+    /// Handles one event from consensus. An `Err` ends the control task, also when the epoch ends normally.
     async fn handle_consensus_event(&mut self, event: ConsensusEvent) -> Result<(), ControlExit> {
         match event {
             ConsensusEvent::Committed(committed) => self.commit(&committed).await,
@@ -302,6 +326,7 @@ impl ControlTask {
             }
             ConsensusEvent::Stable(stable) => {
                 self.events.emit_checkpoint(stable.height(), stable.checkpoint().state.root());
+                // A quorum has certified the epoch's final state, so the next epoch can start from it.
                 if self.driver.is_last_checkpoint(&stable) {
                     self.report_closing_windows().await;
                     return Err(ControlExit::Epoch(self.driver.final_state(&stable).map(Box::new)));
@@ -323,10 +348,11 @@ impl ControlTask {
         }
     }
 
+    /// Performs all pending outputs of the driver, and publishes the status if anything has happened.
     async fn execute_outputs(&mut self) {
-        let mut changed = self.events.has_buffered_events();
+        let mut needs_publishing = self.events.has_buffered_events();
         while let Some(output) = self.driver.poll_output() {
-            changed = true;
+            needs_publishing = true;
             match output {
                 DriverOutput::CloseWindow(window) => self.windows.begin_close(window).await,
                 DriverOutput::AdjustTimers(adjustment) => {
@@ -351,25 +377,27 @@ impl ControlTask {
                 DriverOutput::Alarm(alarm) => self.raise_alarm(&alarm),
             }
         }
-        if changed && !self.driver.is_replaying() {
+        // The replay publishes the status itself when it finishes.
+        if needs_publishing && !self.driver.is_replaying() {
             self.publish_status();
         }
     }
 
     /// Passes a batch to the consensus task. If it holds certificates, waits until its records are durable.
     async fn send(&mut self, batch: OutgoingBatch) {
-        let OutgoingBatch { records, endorsements, commands, held } = batch;
+        let OutgoingBatch { records, endorsements, commands, held: awaiting_durability } = batch;
         let commands = to_commands(commands);
         for command in &commands {
             self.oversight.pace.record_submission(command, clock::steady_clock());
         }
-        let Some(held) = held else {
+        let Some(awaiting_durability) = awaiting_durability else {
             return self.endorsements.send(records, endorsements, commands, None).await;
         };
         let (notify, durable) = oneshot::channel();
         self.endorsements.send(records, endorsements, commands, Some(notify)).await;
+        // The channel closes without a reply if the consensus task has exited.
         if durable.await.is_ok() {
-            self.driver.handle_durable(held);
+            self.driver.handle_durable(awaiting_durability);
         }
     }
 
@@ -384,7 +412,8 @@ impl ControlTask {
         self.published.publish_changes(changes, state);
         self.feed.apply_changes(changes, state);
         self.times.record_changes(changes, now);
-        let since_close = |cycle| self.times.time_since_close(cycle, now);
+
+        let since_close = |seq| self.times.time_since_close(seq, now);
         for change in changes {
             self.metrics.record_change(change);
             if let FoldChange::PlanLogged(plan) = change {
@@ -395,6 +424,8 @@ impl ControlTask {
                 }
             } else if let FoldChange::PoliciesChanged(change) = change {
                 self.metrics.drop_removed_targets(&change.targets, state.genesis());
+                // A change that operators signed can alter the sources. Otherwise only the members of
+                // patterns have changed.
                 if change.is_signed() {
                     self.windows.apply_policies(state);
                 } else {
@@ -403,6 +434,8 @@ impl ControlTask {
                 self.status_builder.update_parameters(state.genesis());
             }
         }
+
+        // Replayed blocks must neither start a drill nor count as current performance.
         if !is_replaying {
             self.oversight.on_block_folded(&folded, state, since_close, now);
         }
@@ -410,13 +443,16 @@ impl ControlTask {
         for bundle in &folded.bundles {
             self.feed.add_bundle(bundle);
         }
+
+        // Publish the status before the outcomes, so that a client that sees an outcome also sees its effect.
         self.status_builder.apply_block(&folded, state);
         self.publish_status();
         self.published.publish_outcomes(changes, block);
         if self.driver.may_store() {
             self.store.push_block(folded, record);
         } else {
-            // The store folds these blocks itself, starting from a certified state.
+            // This replica's state has diverged, so its results must not be stored. The store folds these
+            // blocks itself, starting from a certified state.
             self.store.reset_to_height(folded.block.height());
         }
     }
@@ -426,10 +462,13 @@ impl ControlTask {
         self.times.record_decision(decided, clock::steady_clock());
         let proven =
             decided.findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
-        let found = proven
+        let policies_with_finding = proven
             .filter_map(|finding| finding.policy.as_deref())
             .chain(self.driver.cycle().policies_with_symptom());
-        self.metrics.record_findings(self.driver.cycle().state().genesis().reporting_policies(), found);
+        self.metrics.record_findings(
+            self.driver.cycle().state().genesis().reporting_policies(),
+            policies_with_finding,
+        );
         self.status_builder.update_blocked_policies(&decided.report, self.driver.cycle());
         self.events.emit_plans_derived(decided);
     }
@@ -489,9 +528,10 @@ impl ControlTask {
         self.published.publish_skipped_outcomes(self.driver.cycle().state());
     }
 
-    /// Publishes the status, then emits the buffered events.
+    /// Renews the list of problems if that is due, publishes the status, and then emits the buffered events.
     fn publish_status(&mut self) {
         self.status_builder.update_rejections(self.published.refused_documents());
+        // A replayed state is old, so it must not start or end pages.
         if !self.driver.is_replaying() {
             self.on_call.update_problems(
                 self.driver.cycle(),

@@ -48,7 +48,7 @@ const EVENT_QUEUE_CAPACITY: usize = 32_768;
 pub struct Replica {
     config: ReplicaConfig,
     member: Membership,
-    lasting: CrossEpochState,
+    cross_epoch: CrossEpochState,
     events: mpsc::Receiver<ReplicaEvent>,
     pub status: watch::Receiver<StatusSnapshot>,
     /// The tasks of the current epoch, or `None` once the replica has stopped by itself.
@@ -74,49 +74,51 @@ impl Replica {
         tracer: CycleTracer,
     ) -> Result<Self, ReplicaError> {
         let lock = lock_data_directory(&config.data_dir)?;
-        let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let mut lasting = CrossEpochState::new(config, on_call, &member, tracer, reported);
-        let started = ReplicaTasks::start(config, &mut member, &mut lasting, None).await;
+        let (event_sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let mut cross_epoch = CrossEpochState::new(config, on_call, &member, tracer, event_sender);
+        let started = ReplicaTasks::start(config, &mut member, &mut cross_epoch, None).await;
         if started.is_err() {
-            // A replica that keeps failing to start must still page.
-            lasting.pager.stop().await;
+            // Stopping the pager delivers its pending pages, so a replica that keeps failing to start still
+            // pages.
+            cross_epoch.pager.stop().await;
         }
         let running = Some(started?);
-        let status = lasting.status.subscribe();
-        Ok(Self { config: config.clone(), member, lasting, events, status, running, _lock: lock })
+        let status = cross_epoch.status.subscribe();
+        Ok(Self { config: config.clone(), member, cross_epoch, events, status, running, _lock: lock })
     }
 
-    /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` if
-    /// `end` resolved, and the replica's error if it stopped by itself.
+    /// Passes each event to `on_event`, and moves to the next epoch whenever one ends. Returns `None` when
+    /// `shutdown` resolves, or the replica's error if it stops by itself.
     pub async fn forward_events<E>(
         &mut self,
-        mut tell: impl FnMut(ReplicaEvent) -> Result<(), E>,
-        mut end: impl Future<Output = ()> + Unpin,
+        mut on_event: impl FnMut(ReplicaEvent) -> Result<(), E>,
+        mut shutdown: impl Future<Output = ()> + Unpin,
     ) -> Result<Option<ReplicaError>, E> {
         while let Some(running) = &mut self.running {
-            let over = tokio::select! {
+            let exit_reason = tokio::select! {
                 Some(event) = self.events.recv() => {
-                    tell(event)?;
+                    on_event(event)?;
                     continue;
                 }
-                () = &mut end => return Ok(None),
-                over = running.wait_for_exit() => over,
-                () = self.lasting.servers.wait_for_exit() => {
+                () = &mut shutdown => return Ok(None),
+                exit_reason = running.wait_for_exit() => exit_reason,
+                () = self.cross_epoch.servers.wait_for_exit() => {
                     ExitReason::Failed(ReplicaError::TaskEnded("HTTP server"))
                 }
             };
-            let entered = match over {
+            let entered = match exit_reason {
                 ExitReason::Failed(error) => return Ok(Some(error)),
                 ExitReason::Ended(state) => self.enter_next_epoch(state.map(|state| *state)).await,
                 ExitReason::ClockSetBack => {
                     tracing::warn!(target: LOG_TARGET, "the clock was set back; restarting this replica's tasks");
-                    self.lasting.forget_future_times();
+                    self.cross_epoch.forget_future_times();
+                    // No epoch has ended, so this enters the same one again.
                     self.enter_next_epoch(None).await
                 }
                 ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch(None).await,
-                        // The proof is not at fault: the next epoch needs a newer release.
+                        // This is fatal although the proof is valid: the next epoch needs a newer release.
                         Err(
                             error @ ReplicaError::Ending {
                                 error: EpochEndProofError::NewerRules { .. }, ..
@@ -126,13 +128,13 @@ impl Replica {
                             error: error @ EpochEndProofError::WouldRollBack { .. },
                             ..
                         }) => {
-                            // The peer presents the root again at each handshake, so raise the alarm only
-                            // once.
+                            // A recovery root would discard committed blocks, so stay in this epoch. The peer
+                            // presents that root again at each handshake, so raise the alarm only once.
                             if running.recovery_alarm.set(error.to_string()).is_ok() {
                                 tracing::error!(target: LOG_TARGET, "{error}");
                                 let replica = self.member.me.to_string();
                                 let by = "a peer".to_owned();
-                                tell(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
+                                on_event(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
                             }
                             Ok(())
                         }
@@ -155,14 +157,15 @@ impl Replica {
 
     /// Stops the tasks of the current epoch and starts those of the newest epoch in the journals.
     async fn enter_next_epoch(&mut self, ended: Option<FinalState>) -> Result<(), ReplicaError> {
-        self.lasting.servers.end_epoch();
+        self.cross_epoch.servers.end_epoch();
         if let Some(running) = self.running.take() {
             running.stop().await;
         }
-        self.lasting.status.send_replace(initial_status(&self.config, &self.member));
-        let started = ReplicaTasks::start(&self.config, &mut self.member, &mut self.lasting, ended).await;
+        self.cross_epoch.status.send_replace(initial_status(&self.config, &self.member));
+        let started = ReplicaTasks::start(&self.config, &mut self.member, &mut self.cross_epoch, ended).await;
+        // Requests that wait for the next epoch would otherwise wait until they time out.
         if started.is_err() {
-            self.lasting.servers.stop().await;
+            self.cross_epoch.servers.stop().await;
         }
         self.running = Some(started?);
         Ok(())
@@ -172,31 +175,32 @@ impl Replica {
     #[doc(hidden)]
     pub async fn page_for_exit(&self, error: &ReplicaError) {
         if !matches!(error, ReplicaError::Left { .. }) {
-            self.lasting.pager.stop_for_error(quorate_runtime::causes::error_chain(error)).await;
+            self.cross_epoch.pager.stop_for_error(quorate_runtime::causes::error_chain(error)).await;
         }
     }
 
     /// Stops all tasks in data-flow order, so that accepted work is finished.
     pub async fn stop(mut self) {
         // The servers wait for long polls, which end only when the epoch's tasks stop.
-        tokio::join!(self.lasting.servers.stop(), async {
+        tokio::join!(self.cross_epoch.servers.stop(), async {
             if let Some(running) = self.running {
                 running.stop().await;
             }
         });
         tokio::join!(
-            self.lasting.lineage.close(),
-            self.lasting.pager.stop(),
-            self.lasting.telemetry_log.flush()
+            self.cross_epoch.lineage.close(),
+            self.cross_epoch.pager.stop(),
+            self.cross_epoch.telemetry_log.flush()
         );
     }
 }
 
-/// Keeps a second process from changing the stored pages before it finds the journal locked. Opening the journal reports
-/// any other problem with the directory.
+/// Locks the data directory, so that a second process cannot change the stored pages before it finds the
+/// journal locked. Returns `None` if locking fails for another reason, which opening the journal reports.
 fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
     let directory = fs::create_dir_all(path).and_then(|()| fs::File::open(path));
     match directory.and_then(|directory| FileLock::try_acquire(&directory)) {
+        // Another process holds the lock.
         Ok(None) => Err(StartError::Folder(FileDiskError::InUse { path: path.to_owned() }).into()),
         Ok(lock) => Ok(lock),
         Err(_) => Ok(None),

@@ -65,13 +65,13 @@ pub(super) enum AgentName {
 
 #[derive(Debug, Default)]
 struct AgentActivityState {
-    named: BTreeMap<TargetId, UnixMillis>,
+    last_requests: BTreeMap<TargetId, UnixMillis>,
     /// For each target, the key that last reported being able to read it, and the time of that report.
-    reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
+    last_readers: BTreeMap<TargetId, (KeyId, UnixMillis)>,
     /// The newest reports of each agent key.
     reports: BTreeMap<KeyId, AgentReports>,
     /// For each agent key that is bound to a target, the time when its targets were last looked up.
-    keys: BTreeMap<KeyId, UnixMillis>,
+    key_lookups: BTreeMap<KeyId, UnixMillis>,
     /// The time of the last anonymous request, which may have come from any target's agent.
     unnamed: Option<UnixMillis>,
     /// The time of the last request from each agent that does not support the newest rules, keyed by the
@@ -94,7 +94,7 @@ struct AgentReports {
 
 impl AgentActivityState {
     fn last_seen(&self, target: &TargetId) -> Option<UnixMillis> {
-        self.named.get(target).copied().max(self.reported.get(target).map(|(_, at)| *at))
+        self.last_requests.get(target).copied().max(self.last_readers.get(target).map(|(_, at)| *at))
     }
 }
 
@@ -122,16 +122,18 @@ impl AgentActivity {
         let target = text(TARGET_HEADER).and_then(|name| TargetId::new(name).ok()).map(AgentName::Target);
         let unnamed = (polls_a_shard && !headers.contains_key(USER_AGENT)).then_some(AgentName::Unnamed);
         let Some(name) = key.or(target).or(unnamed) else { return };
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = (name, rules);
-        let fits = received.outdated.len() < MAX_AGENT_NAMES || received.outdated.contains_key(&entry);
-        received.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
+        // At the limit, a new name is recorded as unnamed, so that the agent still blocks an upgrade.
+        let fits = activity.outdated.len() < MAX_AGENT_NAMES || activity.outdated.contains_key(&entry);
+        activity.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
     }
 
     /// Returns the active agents that do not support `rules`.
     pub(super) fn outdated_agents(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
-        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let active = received.outdated.iter().filter(|(_, last)| now.since(**last) < SILENCE_TIMEOUT);
+        let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = activity.outdated.iter().filter(|(_, last)| now.since(**last) < SILENCE_TIMEOUT);
         active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
     }
 
@@ -145,34 +147,39 @@ impl AgentActivity {
     /// named.
     pub(super) fn record_request(&self, headers: &HeaderMap, now: UnixMillis) {
         let target = headers.get(TARGET_HEADER).and_then(|name| TargetId::new(name.to_str().ok()?).ok());
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match target {
             Some(target)
-                if received.named.len() < MAX_AGENT_NAMES || received.named.contains_key(&target) =>
+                if activity.last_requests.len() < MAX_AGENT_NAMES
+                    || activity.last_requests.contains_key(&target) =>
             {
-                received.named.insert(target, now);
+                activity.last_requests.insert(target, now);
             }
+            // The header is unauthenticated, so new names beyond the limit are dropped to bound memory.
             Some(_) => {}
-            None => received.unnamed = Some(now),
+            None => activity.unnamed = Some(now),
         }
     }
 
-    /// Records a request from the agent whose `key` is bound to `targets`.
+    /// Records a request for each target to which the agent's `key` is bound. Iterating `targets` is costly,
+    /// so this happens at most once per [`KEY_LOOKUP_INTERVAL`] for each key.
     pub(super) fn record_key_request<'a>(
         &self,
         key: KeyId,
         targets: impl Iterator<Item = &'a TargetId>,
         now: UnixMillis,
     ) {
-        let received = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if received().keys.get(&key).is_some_and(|last| now.since(*last) < KEY_LOOKUP_INTERVAL) {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if lock().key_lookups.get(&key).is_some_and(|last| now.since(*last) < KEY_LOOKUP_INTERVAL) {
             return;
         }
-        let asked: Vec<_> = targets.map(|target| (target.clone(), now)).collect();
-        if !asked.is_empty() {
-            let mut received = received();
-            received.keys.insert(key, now);
-            received.named.extend(asked);
+        // The lock is not held during the iteration, which visits all targets of the cluster.
+        let requests: Vec<_> = targets.map(|target| (target.clone(), now)).collect();
+        // Anyone can send any key, so only keys that are bound to a target are stored.
+        if !requests.is_empty() {
+            let mut activity = lock();
+            activity.key_lookups.insert(key, now);
+            activity.last_requests.extend(requests);
         }
     }
 
@@ -185,46 +192,51 @@ impl AgentActivity {
         can_read: bool,
         now: UnixMillis,
     ) -> bool {
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let reports = received.reports.entry(key).or_default();
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reports = activity.reports.entry(key).or_default();
         reports.newest = now;
         if can_read {
             reports.unreadable.remove(target);
         } else {
             reports.unreadable.insert(target.clone());
         }
-        let reported = &mut received.reported;
+
+        let readers = &mut activity.last_readers;
         if can_read {
-            reported.insert(target.clone(), (key, now));
+            readers.insert(target.clone(), (key, now));
         }
-        reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
+        // Another agent's successful read counts only until that agent has gone silent.
+        readers.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
     }
 
-    /// Returns a fault for each bound agent that fails for a target which another agent serves. Without another, the
-    /// target has a fault of its own.
+    /// Returns a fault for each agent that is silent or cannot read a target, although another agent can. A
+    /// target that no agent can read is reported as a fault of the target instead.
     pub(crate) fn failing_agents(&self, state: &ReplicatedState, now: UnixMillis) -> Vec<Fault> {
-        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_recent = |time: UnixMillis| now.since(time) < SILENCE_TIMEOUT;
-        // An agent that cannot log in exits before its first report.
+        // Silence without any report counts from the start, because an agent that cannot log in exits before
+        // its first report.
         let is_silent = |key: &KeyId| {
-            let last_report = received.reports.get(key).map_or(received.started, |reports| reports.newest);
+            let last_report = activity.reports.get(key).map_or(activity.started, |reports| reports.newest);
             !is_recent(last_report)
         };
+
         let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
         for (index, Target { id, .. }) in state.genesis().present_targets() {
-            let Some((reader, _)) = received.reported.get(id).filter(|(_, at)| is_recent(*at)) else {
+            let Some((reader, _)) = activity.last_readers.get(id).filter(|(_, at)| is_recent(*at)) else {
                 continue;
             };
             let keys =
                 state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
             for key in keys.map(PublicKey::id).filter(|key| key != reader) {
                 let cannot_read =
-                    || received.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
+                    || activity.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
                 if is_silent(&key) || cannot_read() {
                     failing.entry(key).or_default().push(id);
                 }
             }
         }
+
         let fault = |key: KeyId, targets: &[&TargetId]| {
             let what = if is_silent(&key) { "does not report" } else { "cannot read" };
             let cause = format!(
@@ -232,38 +244,43 @@ impl AgentActivity {
                 key.to_string(),
                 format_count(targets.len(), "target")
             );
-            let error = if is_silent(&key) { None } else { received.engine_errors.get(targets[0]) };
+            // A silent agent has sent no current engine error.
+            let error = if is_silent(&key) { None } else { activity.engine_errors.get(targets[0]) };
             let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
             fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
         };
         failing.into_iter().map(|(key, targets)| fault(key, &targets)).collect()
     }
 
+    /// Stores each target's newest engine error. The first error of a plan is also queued for
+    /// [`Self::take_new_engine_errors`].
     pub(super) fn record_engine_errors(&self, errors: BTreeMap<TargetId, EngineError>, now: UnixMillis) {
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (target, EngineError { seq, text }) in errors {
             let error = EngineError { seq, text: escape_line(&text).into_owned() };
-            let before = received.engine_errors.insert(target.clone(), (error, now));
-            if seq != CycleNumber::ZERO && before.is_none_or(|(before, _)| before.seq != seq) {
-                received.new_errors.insert(target);
+            let previous = activity.engine_errors.insert(target.clone(), (error, now));
+            // An error from a periodic read belongs to no plan, and has the sequence number zero.
+            let is_about_plan = seq != CycleNumber::ZERO;
+            if is_about_plan && previous.is_none_or(|(previous, _)| previous.seq != seq) {
+                activity.new_errors.insert(target);
             }
         }
     }
 
     /// Returns the newest error of each target's engine, unless its agent has stopped reporting it.
     pub(crate) fn engine_errors(&self, now: UnixMillis) -> BTreeMap<TargetId, EngineError> {
-        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let current =
-            received.engine_errors.iter().filter(|(_, (_, at))| now.since(*at) < ENGINE_ERROR_LIFETIME);
+            activity.engine_errors.iter().filter(|(_, (_, at))| now.since(*at) < ENGINE_ERROR_LIFETIME);
         current.map(|(target, (error, _))| (target.clone(), error.clone())).collect()
     }
 
     /// Returns the error of each failed plan once.
     pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, EngineError)> {
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut errors = Vec::new();
-        for target in std::mem::take(&mut received.new_errors) {
-            if let Some((error, _)) = received.engine_errors.get(&target) {
+        for target in std::mem::take(&mut activity.new_errors) {
+            if let Some((error, _)) = activity.engine_errors.get(&target) {
                 errors.push((target, error.clone()));
             }
         }
@@ -272,13 +289,13 @@ impl AgentActivity {
 
     /// Drops the entries of removed targets and of keys and agents that have gone silent.
     pub(crate) fn retain(&self, is_present: impl Fn(&TargetId) -> bool, now: UnixMillis) {
-        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        received.named.retain(|target, _| is_present(target));
-        received.reported.retain(|target, _| is_present(target));
-        received.reports.retain(|_, reports| now.since(reports.newest) < SILENCE_TIMEOUT);
-        received.engine_errors.retain(|target, _| is_present(target));
-        received.keys.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
-        received.outdated.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
+        let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        activity.last_requests.retain(|target, _| is_present(target));
+        activity.last_readers.retain(|target, _| is_present(target));
+        activity.reports.retain(|_, reports| now.since(reports.newest) < SILENCE_TIMEOUT);
+        activity.engine_errors.retain(|target, _| is_present(target));
+        activity.key_lookups.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
+        activity.outdated.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
     }
 
     /// Returns the time of the last request or report from this target's agent.
@@ -289,18 +306,20 @@ impl AgentActivity {
 
     /// Returns the time since which the target's agent has been silent, or `None` if it is active.
     ///
-    /// For an agent that this replica has never seen, the silence starts at the later of `unheard` and the
-    /// last anonymous request. If `unheard` is `None`, such an agent does not count as silent.
+    /// For an agent that this replica has never seen, the silence starts at the later of `expected_since` and
+    /// the last anonymous request. If `expected_since` is `None`, such an agent does not count as silent.
     #[must_use]
     pub fn silent_since(
         &self,
         target: &TargetId,
-        unheard: Option<UnixMillis>,
+        expected_since: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
-        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let unheard = unheard.map(|unheard| received.unnamed.map_or(unheard, |unnamed| unnamed.max(unheard)));
-        received.last_seen(target).or(unheard).filter(|last| now.since(*last) >= SILENCE_TIMEOUT)
+        let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let expected_since = expected_since.map(|expected_since| {
+            activity.unnamed.map_or(expected_since, |unnamed| unnamed.max(expected_since))
+        });
+        activity.last_seen(target).or(expected_since).filter(|last| now.since(*last) >= SILENCE_TIMEOUT)
     }
 }
 
@@ -317,25 +336,25 @@ mod tests {
             .collect()
     }
 
-    fn outdated_names(received: &AgentActivity, rules: Rules, now: u64) -> Vec<AgentName> {
-        received.outdated_agents(rules, UnixMillis::new(now)).into_iter().collect()
+    fn outdated_names(activity: &AgentActivity, rules: Rules, now: u64) -> Vec<AgentName> {
+        activity.outdated_agents(rules, UnixMillis::new(now)).into_iter().collect()
     }
 
     #[test]
     fn an_agent_that_stops_polling_becomes_silent() {
-        let received = AgentActivity::default();
+        let activity = AgentActivity::default();
         let of = |name: &str| {
             HeaderMap::from_iter([(TARGET_HEADER.parse().expect("a header"), name.parse().expect("a value"))])
         };
-        received.record_request(&of("airflow/pool"), UnixMillis::new(1_000));
-        received.record_request(&of("no name!"), UnixMillis::new(1_000));
-        received.record_request(&HeaderMap::new(), UnixMillis::new(1_000));
+        activity.record_request(&of("airflow/pool"), UnixMillis::new(1_000));
+        activity.record_request(&of("no name!"), UnixMillis::new(1_000));
+        activity.record_request(&HeaderMap::new(), UnixMillis::new(1_000));
         let since = |name: &str, unheard: Option<u64>, now| {
             let target = TargetId::new(name).expect("a name");
-            received.silent_since(&target, unheard.map(UnixMillis::new), UnixMillis::new(now))
+            activity.silent_since(&target, unheard.map(UnixMillis::new), UnixMillis::new(now))
         };
         assert_eq!(
-            received.last_request_time(&TargetId::new("airflow/pool").expect("a name")),
+            activity.last_request_time(&TargetId::new("airflow/pool").expect("a name")),
             Some(UnixMillis::new(1_000))
         );
         assert_eq!(since("airflow/pool", Some(0), 60_999), None);
@@ -343,7 +362,7 @@ mod tests {
         assert_eq!(since("airflow/other", None, 61_000), None);
         assert_eq!(since("airflow/other", Some(500), 61_000), Some(UnixMillis::new(1_000)));
         // An agent of the first release, which does not send its name.
-        received.record_request(&HeaderMap::new(), UnixMillis::new(50_000));
+        activity.record_request(&HeaderMap::new(), UnixMillis::new(50_000));
         assert_eq!(since("airflow/other", Some(500), 109_999), None);
         assert_eq!(
             since("airflow/pool", None, 61_000),
@@ -354,49 +373,49 @@ mod tests {
 
     #[test]
     fn an_outdated_agent_stays_listed_for_a_minute_even_if_a_new_agent_serves_its_target() {
-        let (received, newest) = (AgentActivity::default(), Rules::NEWEST.number().to_string());
-        received.record_supported_rules(&headers(&[(TARGET_HEADER, "pool")]), true, UnixMillis::new(1_000));
+        let (activity, newest) = (AgentActivity::default(), Rules::NEWEST.number().to_string());
+        activity.record_supported_rules(&headers(&[(TARGET_HEADER, "pool")]), true, UnixMillis::new(1_000));
         let new = headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, newest.as_str())]);
-        received.record_supported_rules(&new, true, UnixMillis::new(2_000));
+        activity.record_supported_rules(&new, true, UnixMillis::new(2_000));
         let pool = AgentName::Target(TargetId::new("pool").expect("a name"));
-        assert_eq!(outdated_names(&received, Rules::NEWEST, 60_999), [pool]);
-        assert!(outdated_names(&received, Rules::NEWEST, 61_000).is_empty());
+        assert_eq!(outdated_names(&activity, Rules::NEWEST, 60_999), [pool]);
+        assert!(outdated_names(&activity, Rules::NEWEST, 61_000).is_empty());
     }
 
     #[test]
     fn an_agent_is_outdated_only_for_rules_newer_than_the_version_it_declares() {
-        let received = AgentActivity::default();
-        received.record_supported_rules(
+        let activity = AgentActivity::default();
+        activity.record_supported_rules(
             &headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, "2")]),
             true,
             UnixMillis::new(0),
         );
-        assert!(outdated_names(&received, Rules::Two, 0).is_empty());
-        assert_eq!(outdated_names(&received, Rules::Three, 0).len(), 1);
+        assert!(outdated_names(&activity, Rules::Two, 0).is_empty());
+        assert_eq!(outdated_names(&activity, Rules::Three, 0).len(), 1);
     }
 
     #[test]
     fn clients_that_are_not_agents_do_not_count_as_anonymous_agents() {
-        let (received, now) = (AgentActivity::default(), UnixMillis::new(0));
-        received.record_supported_rules(&HeaderMap::new(), false, now);
-        received.record_supported_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);
-        assert!(outdated_names(&received, Rules::NEWEST, 0).is_empty());
-        received.record_supported_rules(&HeaderMap::new(), true, now);
-        assert_eq!(outdated_names(&received, Rules::NEWEST, 0), [AgentName::Unnamed]);
+        let (activity, now) = (AgentActivity::default(), UnixMillis::new(0));
+        activity.record_supported_rules(&HeaderMap::new(), false, now);
+        activity.record_supported_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);
+        assert!(outdated_names(&activity, Rules::NEWEST, 0).is_empty());
+        activity.record_supported_rules(&HeaderMap::new(), true, now);
+        assert_eq!(outdated_names(&activity, Rules::NEWEST, 0), [AgentName::Unnamed]);
     }
 
     #[test]
     fn outdated_agents_beyond_the_name_limit_count_as_unnamed() {
-        let received = AgentActivity::default();
+        let activity = AgentActivity::default();
         for index in 0..MAX_AGENT_NAMES + 10 {
             let name = format!("pool-{index}");
-            received.record_supported_rules(
+            activity.record_supported_rules(
                 &headers(&[(TARGET_HEADER, name.as_str())]),
                 true,
                 UnixMillis::new(0),
             );
         }
-        let names = outdated_names(&received, Rules::NEWEST, 0);
+        let names = outdated_names(&activity, Rules::NEWEST, 0);
         assert_eq!((names.len(), names.last()), (MAX_AGENT_NAMES + 1, Some(&AgentName::Unnamed)));
     }
 }

@@ -47,6 +47,7 @@ struct AuditQuery {
     after: Option<String>,
 }
 
+/// Serves one page of the stored documents of one kind.
 async fn get_documents(
     sources: OnCallSources,
     path: Result<Path<String>, PathRejection>,
@@ -65,10 +66,13 @@ async fn get_documents(
     };
     let archive = sources.require_archive("an audit export")?;
     let rows = archive.fetch_documents(kind, (from, skip), limit).await?;
-    let next = rows.get(limit - 1).map(|(last, _)| {
-        let served = rows.iter().filter(|(height, _)| height == last).count();
-        let served_earlier = if *last == from { skip as usize } else { 0 };
-        format!("{}.{}", last.number(), served + served_earlier)
+
+    // Only a full page has a next one. Its cursor also counts the documents of the same block on earlier
+    // pages.
+    let next = rows.get(limit - 1).map(|(last_height, _)| {
+        let served = rows.iter().filter(|(height, _)| height == last_height).count();
+        let served_earlier = if *last_height == from { skip as usize } else { 0 };
+        format!("{}.{}", last_height.number(), served + served_earlier)
     });
     let has_gaps = archive.fetch_recorded_periods(UnixMillis::ZERO).await?.has_gaps;
     let documents = rows.iter().map(|(_, envelope)| String::from_utf8_lossy(envelope).into_owned()).collect();

@@ -41,6 +41,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
+/// Serves an evidence bundle from memory, or else from the database. A 404 says why it is unavailable.
 async fn get_bundle(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,

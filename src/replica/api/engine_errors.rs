@@ -40,16 +40,17 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
+/// Verifies an agent's report of engine errors and stores it in memory. It does not go through consensus.
 async fn post_engine_errors(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, axum::Json<serde_json::Value>), ApiError> {
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
-    let agents = |target: &TargetId| {
+    let bound_keys = |target: &TargetId| {
         operations.target(in_force.genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
     };
-    let report = EngineErrorReport::verify(&body?, agents, api.members.committee.cluster())
+    let report = EngineErrorReport::verify(&body?, bound_keys, api.members.committee.cluster())
         .map_err(|error| receipts::rejection_error(&error, None))?;
     let now = steady_clock();
     check_timestamp(report.at, now)?;

@@ -48,6 +48,8 @@ struct HeadsQuery {
     wait: Option<u64>,
 }
 
+/// Serves the heads that are newer than the client's, waiting up to `wait` seconds for one. The request also
+/// shows that its agent is alive, and which rules it supports.
 async fn get_heads(
     State(api): State<AgentApi>,
     headers: HeaderMap,
@@ -55,25 +57,28 @@ async fn get_heads(
 ) -> Result<Json<Heads>, ApiError> {
     record_agent_request(&api, &headers);
     let Query(HeadsQuery { shard, after, wait }) = query?;
+    // Agents of the first release send no name, and are recognized by this form of request.
     let polls_a_shard = shard.is_some() && after.is_some() && wait.is_some();
     api.heard.record_supported_rules(&headers, polls_a_shard, steady_clock());
+
     let shard = shard.map(Shard::new);
     let after = HeadNumber::new(after.unwrap_or(0));
-    let known = headers.get(HEADS_HEADER).map(parse_known_heads).transpose()?;
-    let is_news = |head: &Head| {
-        let Some(known) = &known else { return true };
+    let known_heads = headers.get(HEADS_HEADER).map(parse_known_heads).transpose()?;
+    let is_new_to_client = |head: &Head| {
+        let Some(known_heads) = &known_heads else { return true };
         // A client that lists its heads gets only those of the listed shards.
-        known.get(&head.shard).is_some_and(|number| head.number > *number)
+        known_heads.get(&head.shard).is_some_and(|number| head.number > *number)
     };
     let found = poll_feed(&api, wait, |feed| {
         let mut heads = feed.heads_after(shard, after);
-        heads.retain(|head| is_news(head.document()));
+        heads.retain(|head| is_new_to_client(head.document()));
         if heads.is_empty() { None } else { Some(heads) }
     });
     let heads = found.await.unwrap_or_default().iter().map(|head| head.envelope().clone()).collect();
     Ok(Json(Heads { heads }))
 }
 
+/// Parses a list such as `41,17,0`: the number of the client's newest head of each shard, from shard 0.
 fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiError> {
     let malformed = || {
         ApiError::BadRequest(format!("{HEADS_HEADER} must list one head number per shard, such as 41,17,0"))
@@ -90,10 +95,12 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
 /// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent sends
 /// state reports, which prove that instead, or if the agent is too old for the cluster's rules.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
-    let reports = Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
-    if reports || api.in_force.borrow().genesis.rules.observes_targets() {
+    let sends_state_reports =
+        Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
+    if sends_state_reports || api.in_force.borrow().genesis.rules.observes_targets() {
         return;
     }
+    // An agent that sends no key names its target in another header, or is anonymous.
     let Some(key) = headers.get(AGENT_HEADER).and_then(|key| key.to_str().ok()?.parse().ok()) else {
         return api.heard.record_request(headers, steady_clock());
     };

@@ -60,6 +60,8 @@ struct HistoryQuery {
     limit: Option<usize>,
 }
 
+/// Serves one page of history from the database. If that fails, it serves the entries in memory and states
+/// which period is missing.
 async fn get_history(
     State(api): State<AgentApi>,
     sources: OnCallSources,
@@ -71,6 +73,7 @@ async fn get_history(
         HistoryFilter { since, until, target, policy, only_plans: plans.unwrap_or(false), plan, before };
     let limit = limit.unwrap_or(MAX_ITEMS_PER_PAGE).clamp(1, MAX_ITEMS_PER_PAGE);
     let now = sources.status.borrow().agreed_time_ms;
+
     let stored = match &sources.archive {
         Some(archive) => {
             read_stored(archive, &filter, limit, now).await.map_err(|_| "it cannot read its database")
@@ -85,7 +88,8 @@ async fn get_history(
         }
         (entries, missing)
     });
-    // The history can also have names that were removed since. An entry for all targets proves nothing.
+    // Reject a mistyped name. A name that an entry mentions is valid even if it was removed since. An entry
+    // for all targets mentions no name.
     let in_force = Arc::clone(&api.in_force.borrow());
     let is_first_page = before.is_none();
     if is_first_page {
@@ -98,6 +102,7 @@ async fn get_history(
             }
         }
     }
+    // Only a full page has a next one.
     let next = entries.get(limit - 1).map(|last| format!("{}.{}", last.height.number(), last.ordinal));
     Ok(Json(HistoryPage { entries, next, missing }))
 }
@@ -113,6 +118,8 @@ async fn read_stored(
     let recorded = archive.fetch_recorded_periods(now).await?;
     let since = filter.since.unwrap_or_default();
     let until = filter.until.unwrap_or(now);
+
+    // Report the gaps before and between the recorded periods that overlap the requested period.
     let mut missing = Vec::new();
     let mut previous_end = None;
     for (start, end) in recorded.periods {
@@ -127,11 +134,15 @@ async fn read_stored(
         }
         previous_end = Some(end);
     }
+
     if let Some(end) = previous_end
         && until.min(now).since(end) > TOLERATED_LAG
     {
         missing.push(format!("entries after {}, because its database is behind", format_date(end)));
     }
+
+    // Findings expire with their windows, before other entries. Mention that only if the client has asked for
+    // a start time and nothing else is missing.
     if filter.since.is_some()
         && missing.is_empty()
         && let Some(oldest) = recorded.oldest_window

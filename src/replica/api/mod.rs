@@ -200,21 +200,22 @@ impl IntoResponse for ApiError {
         struct ApiErrorBody {
             error: String,
         }
-        let answer =
+        let respond =
             |status: StatusCode, error: String| (status, Json(ApiErrorBody { error })).into_response();
-        let later = |status: StatusCode, error: String| {
+        let respond_with_retry_after = |status: StatusCode, error: String| {
             let retry = [(header::RETRY_AFTER, "1")];
-            (retry, answer(status, error)).into_response()
+            (retry, respond(status, error)).into_response()
         };
-        let unavailable = |error: &str| later(StatusCode::SERVICE_UNAVAILABLE, error.to_owned());
+        let unavailable =
+            |error: &str| respond_with_retry_after(StatusCode::SERVICE_UNAVAILABLE, error.to_owned());
         match self {
-            Self::BadRequest(error) => answer(StatusCode::BAD_REQUEST, error),
-            Self::NotFound(error) => answer(StatusCode::NOT_FOUND, error),
-            Self::TooLarge(error) => answer(StatusCode::PAYLOAD_TOO_LARGE, error),
-            Self::Refused(error) => answer(StatusCode::FORBIDDEN, error),
-            Self::Conflict(error) => answer(StatusCode::CONFLICT, error),
+            Self::BadRequest(error) => respond(StatusCode::BAD_REQUEST, error),
+            Self::NotFound(error) => respond(StatusCode::NOT_FOUND, error),
+            Self::TooLarge(error) => respond(StatusCode::PAYLOAD_TOO_LARGE, error),
+            Self::Refused(error) => respond(StatusCode::FORBIDDEN, error),
+            Self::Conflict(error) => respond(StatusCode::CONFLICT, error),
             Self::Busy => unavailable("too many commands are waiting to be ordered by consensus; try again"),
-            Self::TooMany(error) => later(StatusCode::TOO_MANY_REQUESTS, error),
+            Self::TooMany(error) => respond_with_retry_after(StatusCode::TOO_MANY_REQUESTS, error),
             Self::Unavailable(error) => unavailable(&error),
             Self::Stopping => unavailable("this replica is shutting down; try another replica"),
         }

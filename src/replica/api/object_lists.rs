@@ -41,15 +41,18 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
+/// Verifies an agent's list of a pattern's objects, and submits it to consensus.
 async fn post_list(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<StatusCode, ApiError> {
     let body = body?;
     let operations = Arc::clone(&api.operations.borrow());
-    let agents = |pattern: &str| operations.pattern_controls(pattern).map(TargetControls::bound_agent_keys);
+    let bound_keys =
+        |pattern: &str| operations.pattern_controls(pattern).map(TargetControls::bound_agent_keys);
     let (list, signer) =
-        ObjectList::verify(&body, agents, api.members.committee.cluster()).map_err(|error| {
+        ObjectList::verify(&body, bound_keys, api.members.committee.cluster()).map_err(|error| {
+            // Everything that agents submit is counted under the kind `Receipt`.
             api.refused.increment(
                 SubmissionKind::Receipt,
                 RejectionStage::Api,
@@ -59,6 +62,7 @@ async fn post_list(
         })?;
     check_timestamp(list.at, steady_clock())?;
     let command = ControlCommand::ObjectList { envelope: body.to_vec() };
+    // Quotas are kept per target name, so the pattern is given a name of that form.
     api.submitter.submit_object_list(stand_in_for(&list.pattern), signer, command).await?;
     Ok(StatusCode::ACCEPTED)
 }

@@ -64,14 +64,17 @@ impl OnCallSources {
         (sources, receiver)
     }
 
-    /// Returns what `read` finds in the control cycle. Callers wait in order, so none can starve another.
+    /// Runs `read` on the control task and returns its result. Callers wait in order, so none can starve
+    /// another.
     pub(super) async fn read_cycle<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Cycle, &DecisionRecorder) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let (answer, answered) = oneshot::channel();
+        // The permits limit the queue slots that reads can take, so that some remain free for `why`.
         let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ApiError::Stopping)?;
         let question = Question::Read(Box::new(move |cycle, recorder| {
+            // Sending fails only if the client has disconnected. The permit is released after the read.
             drop((answer.send(read(cycle, recorder)), permit));
         }));
         self.questions.send(question).await.map_err(|_| ApiError::Stopping)?;

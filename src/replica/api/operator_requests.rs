@@ -94,6 +94,8 @@ struct QueuedRequestResponse {
     suspended: Option<KeyId>,
 }
 
+/// Verifies an operator's request and queues it for consensus, unless it already has an outcome or the
+/// committed state rejects it.
 #[tracing::instrument(target = LOG_TARGET, name = "operator request", skip_all)]
 async fn post_operator_request(
     State(api): State<AgentApi>,
@@ -107,6 +109,8 @@ async fn post_operator_request(
         (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued", suspended: None }))
             .into_response()
     };
+
+    // A suspension is answered from the key's current state. Another signer may have used the same digest.
     if let OperatorAction::Suspend { keyid } = request.request().request {
         let is_suspended = submit_suspension(&api, &request, keyid).await?;
         let done = QueuedRequestResponse { digest, status: "committed", suspended: Some(keyid) };
@@ -125,8 +129,8 @@ async fn post_operator_request(
         return Err(ApiError::Conflict(IDENTICAL_REQUEST.to_owned()));
     }
 
-    let judged = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
-    match judged {
+    let checked = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
+    match checked {
         Ok(()) => {}
         // The request withdraws a signature that is not ordered yet. Once the withdrawal is ordered, its
         // counter prevents the older change from being ordered later (FOLD-O2).
@@ -138,6 +142,7 @@ async fn post_operator_request(
             return Err(rejection_error(&why));
         }
     }
+
     let signer = request.operator().key.id();
     let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
     if request.is_from_proposer() {
@@ -179,16 +184,18 @@ async fn submit_suspension(
     keyid: KeyId,
 ) -> Result<bool, ApiError> {
     let in_force = Arc::clone(&api.in_force.borrow());
-    let judged = api.operations.borrow().check_request(request, api.members.epoch_context(&in_force));
-    match judged {
+    let checked = api.operations.borrow().check_request(request, api.members.epoch_context(&in_force));
+    match checked {
         Ok(()) => {}
+        // A suspension is a duplicate if the key is already suspended.
         Err(OperatorRefusal::Duplicate { .. }) => return Ok(true),
         Err(why) => {
             api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, why.as_str());
             return Err(rejection_error(&why));
         }
     }
-    // A quota of its own, which a thief of the key can fill only with suspensions of that key.
+    // Suspensions of each key have a separate quota. Someone who has stolen the key can fill it only with the
+    // request that locks them out.
     let quota = Digest::of(keyid.as_bytes());
     let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
     api.submitter.submit(SubmissionKind::OperatorRequest, quota, command).await?;
@@ -205,6 +212,7 @@ struct RequestOutcomeQuery {
     signer: Option<KeyId>,
 }
 
+/// Serves a request's outcome, waiting up to `wait` seconds for it to be committed.
 async fn get_request_outcome(
     State(api): State<AgentApi>,
     path: Result<Path<Digest>, PathRejection>,
@@ -220,6 +228,7 @@ async fn get_request_outcome(
     let mut requests = api.requests.clone();
     let wait = Duration::from_secs(wait.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
     let found = tokio::time::timeout(wait, requests.wait_for(|log| find(log).is_some())).await;
+    // A timeout and a shutdown both count as not found.
     let found = found.ok().and_then(Result::ok).and_then(|log| find(&log));
     found.map(Json).ok_or_else(|| {
         ApiError::NotFound(format!(

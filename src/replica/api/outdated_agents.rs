@@ -56,6 +56,7 @@ async fn get_outdated_agents(
 
 /// Returns the active agents that do not support `rules`, with all their targets.
 pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgents {
+    // Every agent supports these rules, so the empty answer is complete.
     if !rules.requires_upgraded_agents() {
         return OutdatedAgents { complete: true, ..OutdatedAgents::default() };
     }

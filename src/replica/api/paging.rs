@@ -56,6 +56,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
+/// Silences this replica's pages for a name, or ends that silence if the duration is zero.
 async fn post_silence(
     State(api): State<AgentApi>,
     own: Option<Extension<OwnPager>>,
@@ -65,6 +66,7 @@ async fn post_silence(
     let Json(SilenceRequest { name, duration_ms, reason }) =
         request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
     let pager = authorize(&api, own, key)?;
+    // Ending a silence needs no reason, and must work for a name that has since been removed.
     if duration_ms > Millis::ZERO {
         check_reason(&reason).map_err(ApiError::BadRequest)?;
         check_name_exists(&api, &pager, &name)?;
@@ -93,13 +95,15 @@ async fn post_test_page(
     Ok(Json(TestPageResponse { destinations }))
 }
 
-/// A client without a key has a token from this replica's owner, or runs on its machine.
+/// Returns the pager if the client may control it: its key must belong to this replica's owner or to one of
+/// that owner's operators.
 fn authorize(
     api: &AgentApi,
     own: Option<Extension<OwnPager>>,
     key: Option<Extension<AuthenticatedKey>>,
 ) -> Result<Pager, ApiError> {
     let Extension(OwnPager { pager, owner }) = own.ok_or(ApiError::Stopping)?;
+    // A client without a key has a token from this replica's owner, or runs on its machine.
     let Some(Extension(AuthenticatedKey(key))) = key else { return Ok(pager) };
     let operators = &api.members.operators;
     let party = match operators.find_by_key(key) {
@@ -113,7 +117,8 @@ fn authorize(
     }
 }
 
-/// Refuses a mistyped name, which would let the pages through.
+/// Checks that `name`, which may have wildcards, matches something that can page. A mistyped name would
+/// silence nothing.
 fn check_name_exists(api: &AgentApi, pager: &Pager, name: &str) -> Result<(), ApiError> {
     let in_force = api.in_force.borrow().clone();
     let genesis = &in_force.genesis;

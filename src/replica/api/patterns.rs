@@ -93,6 +93,7 @@ struct KeysQuery {
     target: TargetId,
 }
 
+/// Serves the agent keys that are bound to a target or a pattern.
 async fn get_agent_keys(
     State(api): State<AgentApi>,
     query: Result<Query<KeysQuery>, QueryRejection>,
@@ -100,6 +101,7 @@ async fn get_agent_keys(
     let Query(KeysQuery { target }) = query?;
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
+    // The query names a pattern by a stand-in target name, which has `:each:` in place of the `*`.
     let controls = match in_force.genesis.pattern_for_stand_in(&target) {
         Some(pattern) => operations.pattern_controls(pattern.name()),
         None => in_force.genesis.target_index(&target).and_then(|index| operations.target(index)),

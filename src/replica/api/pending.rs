@@ -74,8 +74,8 @@ impl PendingDocuments {
             return PendingAdmission::Ordered;
         }
         let targets = table.targets_by_signer.entry(signer).or_default();
-        let of_target = targets.iter().filter(|other| **other == target).count();
-        if of_target >= MAX_PENDING_PER_TARGET || targets.len() >= MAX_PENDING_PER_SIGNER {
+        let pending_for_target = targets.iter().filter(|other| **other == target).count();
+        if pending_for_target >= MAX_PENDING_PER_TARGET || targets.len() >= MAX_PENDING_PER_SIGNER {
             return PendingAdmission::Full(targets.len());
         }
         targets.push(target.clone());
@@ -97,6 +97,7 @@ impl PendingDocuments {
         let mut table = self.lock_table();
         for digest in digests {
             table.release(&digest);
+            // Keep the newest digests, so that late copies of these commands are recognized as duplicates.
             if table.ordered.insert(digest) {
                 table.order.push_back(digest);
             }
@@ -122,6 +123,7 @@ impl PendingDocuments {
 }
 
 impl PendingDocumentTable {
+    /// Removes a pending document, and frees its slot in its signer's quota.
     fn release(&mut self, digest: &Digest) {
         let Some((signer, target)) = self.waiting.remove(digest) else { return };
         if let Some(targets) = self.targets_by_signer.get_mut(&signer)

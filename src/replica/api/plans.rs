@@ -88,6 +88,8 @@ enum PlansUnavailable {
     NotStored,
 }
 
+/// Serves one page of a target's plans from memory, and reads the database if some are missing there. If the
+/// page is still incomplete, the response says so.
 async fn get_plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
@@ -98,43 +100,49 @@ async fn get_plans(
     let found = poll_feed(&api, wait, |feed| {
         // Do not long-poll for an unknown target.
         let Some(plans) = feed.plans(&target) else { return Some(FeedPlans::UnknownTarget) };
+        // Keep waiting until the target has a plan above `after`.
         if plans.back()?.document().seq <= range.after {
             return None;
         }
         let by_sequence = plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan)));
         Some(FeedPlans::Found(by_sequence.collect()))
     });
-    let (mut known, is_present) = match found.await {
+    let (mut plans_by_seq, is_in_force) = match found.await {
         Some(FeedPlans::Found(plans)) => (plans, true),
         Some(FeedPlans::UnknownTarget) => (PlansBySequence::new(), false),
+        // The wait ended without a newer plan.
         None => return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response()),
     };
-    let mut reason = None;
+    let mut unavailable_reason = None;
     let pages_forward = before.is_none() && after.is_some();
     if pages_forward
-        && let Some(wanted) = known.get(&range.after.next())
-        && !range.is_covered_by(&known)
+        && let Some(wanted) = plans_by_seq.get(&range.after.next())
+        && !range.is_covered_by(&plans_by_seq)
     {
-        // An agent requests the plan named in its head, and must not wait for the database.
+        // The next plan is in memory, so serve it alone. An agent asks for the plan that its head names, and
+        // must not wait for the database.
         let plans = vec![wanted.envelope().clone()];
         return Ok(Json(PlanPage { plans, unavailable: None }).into_response());
     }
-    if !range.is_covered_by(&known) {
+    if !range.is_covered_by(&plans_by_seq) {
         let read = match archive {
-            Some(Extension(archive)) => read_stored_plans(&api, &archive, &target, range, &mut known).await,
+            Some(Extension(archive)) => {
+                read_stored_plans(&api, &archive, &target, range, &mut plans_by_seq).await
+            }
             None => Err(PlansUnavailable::NoDatabase),
         };
-        if !range.is_covered_by(&known) {
-            reason = Some(read.err().unwrap_or(PlansUnavailable::NotStored).to_string());
+        if !range.is_covered_by(&plans_by_seq) {
+            unavailable_reason = Some(read.err().unwrap_or(PlansUnavailable::NotStored).to_string());
         }
     }
-    if !is_present && known.is_empty() {
+    // A removed target is not an error while the database has its plans.
+    if !is_in_force && plans_by_seq.is_empty() {
         return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     }
-    let plans = range.select_page(&known).map(|plan| plan.envelope().clone()).collect();
-    let header = reason.as_ref().map(|_| [(UNAVAILABLE_HEADER, "true")]);
+    let plans = range.select_page(&plans_by_seq).map(|plan| plan.envelope().clone()).collect();
+    let header = unavailable_reason.as_ref().map(|_| [(UNAVAILABLE_HEADER, "true")]);
     // Agents send `after`, and reject unknown fields in the body, so they get only the header.
-    let unavailable = if after.is_none() { reason } else { None };
+    let unavailable = if after.is_none() { unavailable_reason } else { None };
     Ok((header, Json(PlanPage { plans, unavailable })).into_response())
 }
 
@@ -147,8 +155,9 @@ async fn read_stored_plans(
     range: PlanRange,
     known: &mut PlansBySequence,
 ) -> Result<(), PlansUnavailable> {
-    // After a restart the database can be ahead of the feed.
+    // After a restart the database can be ahead of the feed, so read no further than the feed's newest plan.
     let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
+    // The extra row is the plan just after the range, whose `prev` link shows where the range ends.
     let rows = archive.fetch_plans(target, before, range.limit + 1).await;
     let rows = rows.map_err(PlansUnavailable::Unreadable)?;
     let roots = api.feed.borrow().roots().clone();
@@ -195,6 +204,8 @@ impl PlanRange {
         let already_counted = usize::from(successor.is_none());
         for _ in already_counted..self.limit {
             let Plan { seq, prev, .. } = plan.document();
+            // Nothing older is needed: this is the target's first plan, or the oldest that the range can
+            // have.
             if *prev == Digest::ZERO || *seq <= self.after.next() {
                 return true;
             }

@@ -58,6 +58,8 @@ async fn get_premise(
     served.map(Json).ok_or_else(|| ApiError::Conflict("this is not the target's newest plan".to_owned()))
 }
 
+/// Returns what a plan assumes, and whether its symptom has ended. Returns `None` unless the query names the
+/// target's newest plan.
 fn find_premise(
     state: &ReplicatedState,
     recorder: &DecisionRecorder,
@@ -65,16 +67,19 @@ fn find_premise(
 ) -> Option<ServedPremise> {
     let plan = state.newest_plan(&query.target).filter(|plan| plan.digest() == query.plan)?.document();
     let policy = state.policy_of_plan(plan);
-    // A retry or a notification is owed even after its symptom has ended, and a rollback or a fallback has none.
+    // Only a lasting change for a symptom becomes unnecessary when the symptom ends. A retry or a
+    // notification is still due, and a rollback or a fallback has no symptom.
     let answers_symptom =
         plan.desired.is_persistent() && matches!(plan.reason, PlanReason::Threshold | PlanReason::Absence);
-    let symptom = if answers_symptom { policy } else { None };
-    let gauge = symptom.and_then(to_gauge_premise);
-    let reading = symptom.and_then(|policy| recorder.confirmed_reading(&policy.name));
+    let symptom_policy = if answers_symptom { policy } else { None };
+    let gauge = symptom_policy.and_then(to_gauge_premise);
+    let reading = symptom_policy.and_then(|policy| recorder.confirmed_reading(&policy.name));
+    // One reading can prove recovery in only two cases: a gauge is back past its threshold, or absent data
+    // has returned.
     let has_gone = if let Some(gauge) = &gauge {
         reading.and_then(|reading| reading.value()).is_some_and(|value| gauge.is_ended_by(value))
     } else {
-        symptom.is_some_and(|policy| matches!(policy.condition, Condition::Absence { .. }))
+        symptom_policy.is_some_and(|policy| matches!(policy.condition, Condition::Absence { .. }))
             && matches!(reading, Some(IndicatorReading::Fresh(_)))
     };
     let premise = Premise {
@@ -85,6 +90,7 @@ fn find_premise(
     Some(ServedPremise { premise, has_gone })
 }
 
+/// Returns the policy's condition if it is a threshold on a gauge.
 fn to_gauge_premise(policy: &Policy) -> Option<GaugePremise> {
     let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
     let selector = &policy.indicator.selector;
@@ -101,7 +107,10 @@ fn to_gauge_premise(policy: &Policy) -> Option<GaugePremise> {
     })
 }
 
+/// Returns whether the plan resumes its target on the assumption that quorate paused it.
 fn resumes_own_pause(state: &ReplicatedState, plan: &Plan, policy: Option<&Policy>) -> bool {
+    // An operator's own proposal may also undo a manual pause. So may a policy whose action says so, except
+    // in a fallback plan.
     let may_undo_manual_pause = if plan.reason == PlanReason::Proposal {
         let mut proposals = state.proposals().by_target().get(&plan.target).into_iter().flatten();
         proposals.any(|proposal| proposal.id == plan.policy && !proposal.is_from_proposer)

@@ -67,6 +67,8 @@ async fn get_proposals(
     sources.read_cycle(move |cycle, _| build_page(cycle, &errors, &query)).await.map(Json)
 }
 
+/// Lists one target's proposals with an overview of that target, or a page of all proposals with the
+/// proposers.
 fn build_page(
     cycle: &Cycle,
     errors: &BTreeMap<TargetId, EngineError>,
@@ -74,19 +76,22 @@ fn build_page(
 ) -> ProposalsPage {
     let state = cycle.state();
     let mut page = ProposalsPage::default();
-    let book = state.proposals();
+    let proposal_book = state.proposals();
     let range = match target {
         Some(target) => (Bound::Included(target), Bound::Included(target)),
         None => (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded),
     };
-    let by_rules = state.proposal_delays();
+    let delay_by_rules = state.proposal_delays();
+    // A proposal shows only the first of these reasons for its delay.
     let delay = |proposal: &Proposal| {
         dropped_rollback(errors, proposal)
-            .or_else(|| by_rules(proposal))
+            .or_else(|| delay_by_rules(proposal))
             .or_else(|| veto_delay(cycle, proposal))
             .or_else(|| other_agent_delay(state, proposal))
     };
-    for (target, proposals) in book.by_target().range::<TargetId, _>(range) {
+
+    // The cursor is a target, so a page never ends in the middle of a target's proposals.
+    for (target, proposals) in proposal_book.by_target().range::<TargetId, _>(range) {
         let statuses = proposals
             .iter()
             .map(|proposal| ProposalStatus { proposal: proposal.clone(), delay: delay(proposal) });
@@ -96,11 +101,12 @@ fn build_page(
             break;
         }
     }
+
     if let Some(target) = target {
         page.target = describe_target(state, target);
     } else {
         for (name, proposer) in &state.genesis().governance.proposers {
-            let record = book.proposer(proposer.key_id()).cloned().unwrap_or_default();
+            let record = proposal_book.proposer(proposer.key_id()).cloned().unwrap_or_default();
             let shadow = proposer.mode == PolicyMode::Shadow;
             page.proposers.insert(name.clone(), ProposerStatus { shadow, record });
         }
@@ -108,6 +114,7 @@ fn build_page(
     page
 }
 
+/// Returns why a proposal's change is still in effect, if the agent has dropped the plan that rolls it back.
 fn dropped_rollback(
     errors: &BTreeMap<TargetId, EngineError>,
     proposal: &Proposal,
@@ -126,17 +133,18 @@ fn veto_delay(cycle: &Cycle, proposal: &Proposal) -> Option<ProposalRefusal> {
     Some(ProposalRefusal { limit: "veto".to_owned(), why, nearest: None, retry_ms: None })
 }
 
-/// Returns why a refused proposal may still be applied. The first receipt refuses it, but its plan stays valid.
+/// Explains that a refused proposal may still be applied. One agent's receipt marks it as refused, but its
+/// plan stays valid for the target's other agents.
 fn other_agent_delay(state: &ReplicatedState, proposal: &Proposal) -> Option<ProposalRefusal> {
     let (_, digest) = proposal.plan?;
     let index = state.genesis().target_index(&proposal.change.target)?;
     let controls = state.operator_state().target(index)?;
     let plan = state.newest_plan(&proposal.change.target).filter(|plan| plan.digest() == digest)?.document();
-    let is_valid = controls.mode() == Mode::Act
+    let is_applicable = controls.mode() == Mode::Act
         && state.now()? <= plan.expires_at
         && state.target(index)?.state == plan.preconditions.state;
     let is_refused = matches!(proposal.state, ProposalState::Refused { .. });
-    (is_refused && is_valid && controls.bound_agent_keys().count() > 1).then(|| ProposalRefusal {
+    (is_refused && is_applicable && controls.bound_agent_keys().count() > 1).then(|| ProposalRefusal {
         limit: "other_agent".to_owned(),
         why: format!("another agent may still apply it until {}", format_date(plan.expires_at)),
         nearest: None,
@@ -144,6 +152,7 @@ fn other_agent_delay(state: &ReplicatedState, proposal: &Proposal) -> Option<Pro
     })
 }
 
+/// Returns a target's state and limits, and the stops and the freeze that block it.
 fn describe_target(state: &ReplicatedState, target: &TargetId) -> Option<TargetOverview> {
     let genesis = state.genesis();
     let now = state.now().unwrap_or_default();
@@ -181,6 +190,7 @@ struct CheckQuery {
     finding: Option<String>,
 }
 
+/// Evaluates a proposal against the current state, without submitting it.
 async fn get_check(
     sources: OnCallSources,
     query: Result<Query<CheckQuery>, QueryRejection>,
@@ -197,6 +207,7 @@ async fn get_check(
         let current = current.ok_or_else(|| ApiError::NotFound(format!("there is no target {target}")))?;
         let from = from.unwrap_or(current.state);
         let change = ProposedChange { target, from, to, reason: String::new(), hold, finding };
+        // A dry run has no signed request, and so no digest.
         let result = state.try_proposal(Digest::ZERO, keyid, &change);
         let shadow = result.as_ref().is_ok_and(|proposal| proposal.state == ProposalState::Shadow);
         let needs = result.as_ref().ok().and_then(Proposal::missing_approvals);

@@ -61,6 +61,8 @@ struct QueuedReceiptResponse {
     committed: bool,
 }
 
+/// Verifies an agent's receipt and queues it for consensus. A receipt whose counter is used or too old gets
+/// 409.
 #[tracing::instrument(target = LOG_TARGET, name = "receipt", skip_all)]
 async fn post_receipt(
     State(api): State<AgentApi>,
@@ -74,7 +76,8 @@ async fn post_receipt(
     })?;
     let command = ControlCommand::Receipt { envelope: receipt.envelope().to_json() };
     if let Some(conflict) = conflict {
-        // An agent repeats every receipt to learn of its commit, which is no replay.
+        // An agent resends each receipt until it is committed, so a recent duplicate is not counted as a
+        // replay.
         if !api.submitter.was_recently_committed(&command) {
             count_refusal("replayed");
         }
@@ -88,7 +91,8 @@ async fn post_receipt(
     Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued", committed })))
 }
 
-/// Verifies a receipt against the keys bound to its target. Also returns a conflict if its counter is used or too old.
+/// Verifies a receipt against the keys bound to its target. It comes with a conflict if its counter is used
+/// or too old. An error comes with its label for the metrics.
 fn check_receipt(
     api: &AgentApi,
     envelope: &[u8],
@@ -105,6 +109,7 @@ fn check_receipt(
         .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
     let got = receipt.receipt().counter;
     let signer = receipt.signer();
+    // A counter that has no class can no longer be logged.
     if controls.classify_receipt_counter(signer, got).is_none() {
         let last = controls.receipt_counter(signer);
         let why = format!(

@@ -60,27 +60,29 @@ impl RequestLog {
         operations: &OperatorState,
         name_of: impl Fn(KeyId) -> Option<String>,
     ) -> bool {
-        let mut is_news = false;
+        let mut has_new_outcome = false;
         for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest_requests() {
             let Some(operator) = name_of(key) else {
                 continue;
             };
             let outcome = RequestEffect::OrderedBefore { took_effect };
-            is_news |= self.insert(RequestOutcome { digest, operator, height: None, outcome });
+            has_new_outcome |= self.insert(RequestOutcome { digest, operator, height: None, outcome });
         }
-        is_news
+        has_new_outcome
     }
 
+    /// Adds an outcome, and evicts the oldest if the log is full. Returns false if this signer's request
+    /// already has an outcome, which is then kept.
     fn insert(&mut self, outcome: RequestOutcome) -> bool {
         if self.outcome_for_signer(outcome.digest, &outcome.operator).is_some() {
             return false;
         }
         if self.order.len() == MAX_RETAINED_OUTCOMES
             && let Some(oldest) = self.order.pop_front()
-            && let Some(alike) = self.outcomes.get_mut(&oldest)
+            && let Some(same_digest) = self.outcomes.get_mut(&oldest)
         {
-            alike.remove(0);
-            if alike.is_empty() {
+            same_digest.remove(0);
+            if same_digest.is_empty() {
                 self.outcomes.remove(&oldest);
             }
         }
@@ -90,6 +92,7 @@ impl RequestLog {
     }
 }
 
+/// Returns the outcome of an operator's request, if `change` logs or refuses one.
 fn outcome_of(change: &FoldChange, height: Height) -> Option<RequestOutcome> {
     if let FoldChange::OperatorRequestLogged { request, heads } = change {
         let heads = heads.iter().map(|(shard, number)| HeadMark { shard: *shard, number: *number });

@@ -49,6 +49,7 @@ struct ReviewQuery {
     after: Option<String>,
 }
 
+/// Serves one page of the items that wait for operators. A full page has its last key as the next cursor.
 async fn get_review(
     sources: OnCallSources,
     query: Result<Query<ReviewQuery>, QueryRejection>,
@@ -62,6 +63,7 @@ async fn get_review(
     Ok(Json(ReviewPage { items, next }))
 }
 
+/// Serves a signed request for a pending policy change, from memory or else from the database.
 async fn get_change(
     State(api): State<AgentApi>,
     sources: OnCallSources,
@@ -74,6 +76,7 @@ async fn get_change(
     let operations = Arc::clone(&api.operations.borrow());
     let signatures =
         operations.policies().pending_signatures().filter(|(_, signature)| signature.policies == digest);
+    // The request of any signer contains the change.
     for request in Vec::from_iter(signatures.map(|(_, signature)| signature.request)) {
         if let Some(archive) = &sources.archive
             && let Some(envelope) = archive.fetch_request(request).await?

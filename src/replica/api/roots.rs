@@ -138,6 +138,8 @@ impl ClosedEpoch {
     }
 }
 
+/// Takes a root for the next epoch one step further: it co-signs the root, or queues it for consensus once a
+/// quorum has signed. Standby and recovery roots have their own paths.
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn post_root(
     State(api): State<AgentApi>,
@@ -146,28 +148,32 @@ async fn post_root(
 ) -> Result<Response, ApiError> {
     let Query(SubmitRootQuery { force }) = query?;
     let envelope = body?;
-    let newest = Arc::clone(api.feed.borrow().newest_root());
-    if body_digest(&envelope) == Some(newest.committee().root()) {
-        let epoch = newest.committee().epoch();
-        let digest = newest.committee().root();
+    let current = Arc::clone(api.feed.borrow().newest_root());
+    // The root is already in force, so this is a repeated request.
+    if body_digest(&envelope) == Some(current.committee().root()) {
+        let epoch = current.committee().epoch();
+        let digest = current.committee().root();
         return Ok(
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
     }
+    // A standby root is signed in advance and stored, and does not start an epoch now.
     if contains_standby_root(&envelope) {
-        return submit_standby_root(&api, &envelope, newest.root().genesis).await;
+        return submit_standby_root(&api, &envelope, current.root().genesis).await;
     }
+
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
-    let parties = api.members.epoch_context(&in_force);
+    let context = api.members.epoch_context(&in_force);
     let next =
-        verify_next_root(&envelope, parties, newest.root().genesis, &operations, Some(clock::wall_clock()));
+        verify_next_root(&envelope, context, current.root().genesis, &operations, Some(clock::wall_clock()));
     let next = next.map_err(|why| reject_root(&api, &why))?;
     if force != Some(true)
         && let Some(rules) = next.root().rules.and_then(Rules::from_number)
     {
         check_agents_support_rules(&api, &in_force.genesis, rules)?;
     }
+
     let epoch = next.committee().epoch();
     let digest = next.committee().root();
     let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
@@ -179,10 +185,11 @@ async fn post_root(
         return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
     // Until a quorum has signed the root, the client takes it from one replica to the next.
-    if check_root_may_be_ordered(&next, parties).is_err() {
+    if check_root_may_be_ordered(&next, context).is_err() {
         let envelope = Some(next.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }
+    // The quota of pending documents is charged to the first signer.
     let signer = next.envelope().signatures().first().map_or(KeyId::ZERO, |(signer, _)| *signer);
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(SubmissionKind::Root, signer, command).await?;
@@ -218,6 +225,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
             format_truncated_names(&targets)
         )
     } else if outdated.complete {
+        // No outdated agent was seen, and every active agent has had time to send a request.
         return Ok(());
     } else {
         format!(
@@ -234,8 +242,10 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
 /// Validates a standby root (a pre-signed next root that switches the consensus protocol) and queues it for
 /// ordering (rule COND-T3).
 async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
+    // Standby roots are part of the conduct state, which rules 1 do not have.
     let conduct = api.conduct_state().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = body_digest(envelope);
+    // The root is already stored, so this is a repeated request.
     if let Some(StandbyRootSummary { epoch, digest, .. }) =
         conduct.standby_roots().find(|root| Some(root.digest) == digest)
     {
@@ -249,6 +259,7 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
     let checked = conduct.check_standby_root(envelope, parties, genesis, Some(clock::wall_clock()));
     let StandbyRootSummary { epoch, digest, .. } = checked.map_err(|why| reject_root(api, &why))?;
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
+    // All standby roots share one quota of pending documents.
     api.submitter.submit(SubmissionKind::Root, KeyId::ZERO, command).await?;
     Ok((StatusCode::ACCEPTED, Json(QueuedRootResponse { epoch, digest, status: "queued", envelope: None }))
         .into_response())

@@ -66,8 +66,8 @@ impl SeriesActivity {
 }
 
 impl KnownSeries {
-    /// Records the series of a closed window, and evicts the least recently seen ones to keep at most `most`.
-    pub fn record_window(&mut self, closed: &MergedWindow, most: usize) {
+    /// Records the series of a closed window, and evicts the least recently seen ones beyond `max_series`.
+    pub fn record_window(&mut self, closed: &MergedWindow, max_series: usize) {
         for (key, statistics) in &closed.series {
             let last = closed.window;
             match self.reported.get_mut(key) {
@@ -81,15 +81,17 @@ impl KnownSeries {
                 }
             }
         }
-        let mut surplus = self.reported.len().saturating_sub(most);
-        if surplus > 0 {
+
+        let mut to_evict = self.reported.len().saturating_sub(max_series);
+        if to_evict > 0 {
             let mut windows: Vec<WindowIndex> = self.reported.values().map(|known| known.last).collect();
             windows.sort_unstable();
-            let oldest = windows[surplus - 1];
+            let newest_evicted_window = windows[to_evict - 1];
+            // Many series can have the same last window, so count them to evict no more than necessary.
             self.reported.retain(|_, known| {
-                let is_evicted = surplus > 0 && known.last <= oldest;
+                let is_evicted = to_evict > 0 && known.last <= newest_evicted_window;
                 if is_evicted {
-                    surplus -= 1;
+                    to_evict -= 1;
                 }
                 !is_evicted
             });
@@ -97,20 +99,27 @@ impl KnownSeries {
     }
 }
 
-fn served_series(key: &SeriesKey, known: &SeriesActivity, catalog: &Catalog, window: Millis) -> ServedSeries {
+/// Converts a series for the API, with the interval between its samples if that is known.
+fn served_series(
+    key: &SeriesKey,
+    activity: &SeriesActivity,
+    catalog: &Catalog,
+    window: Millis,
+) -> ServedSeries {
     // A series attribute overrides a resource attribute of the same name.
     let attributes = key.resource.iter().chain(&key.attributes);
     let attributes =
         attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
-    let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
-    let apart = known.before.map(|before| known.last.end_time(window).since(before.end_time(window)));
-    let apart = catalog.export_interval(key).or(apart);
+    let statistics = activity.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
+    let between_windows =
+        activity.before.map(|before| activity.last.end_time(window).since(before.end_time(window)));
+    let interval = catalog.export_interval(key).or(between_windows);
     ServedSeries {
         source: key.source.clone(),
         name: key.name.clone(),
         attributes,
         statistics,
-        apart_ms: apart.map(Millis::as_millis),
+        apart_ms: interval.map(Millis::as_millis),
     }
 }
 
@@ -158,21 +167,21 @@ struct SeriesListBody {
 }
 
 impl SeriesListBody {
-    /// Serializes the chunk that starts at unselected series `from`. The first chunk also contains the
-    /// reported series.
+    /// Serializes the next part of the JSON object, starting at unselected series `from`. The first chunk
+    /// also has the opening and the reported series, and the last has the histograms and the closing.
     fn serialize_chunk(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let KnownSeries { reported, unselected, catalog } = &*self.known;
         let end = unselected.len().min(from + SERIES_PER_CHUNK);
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         if from == 0 {
-            piece.extend(format!(r#"{{"rules":{},"series":["#, self.rules).bytes());
+            chunk.extend(format!(r#"{{"rules":{},"series":["#, self.rules).bytes());
         }
         let mut append = |key: &SeriesKey, activity: &SeriesActivity| {
             if self.has_series {
-                piece.push(b',');
+                chunk.push(b',');
             }
             self.has_series = true;
-            serde_json::to_writer(&mut piece, &served_series(key, activity, catalog, self.window))
+            serde_json::to_writer(&mut chunk, &served_series(key, activity, catalog, self.window))
         };
         if from == 0 {
             for (key, activity) in reported {
@@ -181,13 +190,15 @@ impl SeriesListBody {
         }
         for series in &unselected[from..end] {
             let key = series.key();
+            // A series that is in both lists was already written with the reported ones.
             if !reported.contains_key(&key) {
                 append(&key, &SeriesActivity::from_unselected(series, self.window))?;
             }
         }
+
         self.next = (end < unselected.len()).then_some(end);
         if self.next.is_none() {
-            piece.push(b']');
+            chunk.push(b']');
             let histograms: Vec<_> = catalog
                 .histograms()
                 .map(|(source, name, bounds)| ServedHistogram {
@@ -197,12 +208,12 @@ impl SeriesListBody {
                 })
                 .collect();
             if !histograms.is_empty() {
-                piece.extend(br#","histograms":"#);
-                serde_json::to_writer(&mut piece, &histograms)?;
+                chunk.extend(br#","histograms":"#);
+                serde_json::to_writer(&mut chunk, &histograms)?;
             }
-            piece.push(b'}');
+            chunk.push(b'}');
         }
-        Ok(piece.into())
+        Ok(chunk.into())
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
+/// Verifies an agent's report of target states. It is queued for consensus only if every target in it has
+/// changed. Otherwise the response lists the changed ones, and the agent reports just those.
 async fn post_state_report(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
@@ -60,23 +62,26 @@ async fn post_state_report(
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
     let genesis = &in_force.genesis;
-    let beliefs = Arc::clone(&api.beliefs.borrow());
+    let agreed_states = Arc::clone(&api.beliefs.borrow());
     let now = steady_clock();
-    let agents = |target: &TargetId| {
+    let bound_keys = |target: &TargetId| {
         operations.target(genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
     };
-    let verified =
-        VerifiedStateReport::verify(&body?, agents, api.members.committee.cluster()).map_err(|error| {
+    let verified = VerifiedStateReport::verify(&body?, bound_keys, api.members.committee.cluster()).map_err(
+        |error| {
+            // Everything that agents submit is counted under the kind `Receipt`.
             api.refused.increment(
                 SubmissionKind::Receipt,
                 RejectionStage::Api,
                 receipts::rejection_label(&error),
             );
             receipts::rejection_error(&error, None)
-        })?;
+        },
+    )?;
     let report = verified.report();
     let signer = verified.signer();
     check_timestamp(report.at, now)?;
+
     let mut news = Vec::new();
     for (target, observation) in &report.targets {
         let is_bound =
@@ -84,14 +89,16 @@ async fn post_state_report(
         let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
         let can_read = observation.found != TargetReadResult::Unreadable;
         // One agent's failure to read a target does not count while another agent can read it.
-        let counts = api.heard.record_report(target, signer, can_read, now);
-        let is_news = beliefs
+        let is_authoritative = api.heard.record_report(target, signer, can_read, now);
+        let has_changed = agreed_states
             .get(index)
-            .is_some_and(|belief| belief.would_change_state(&genesis.targets[index].kind, observation));
-        if counts && is_news && genesis.rules.observes_targets() {
+            .is_some_and(|agreed| agreed.would_change_state(&genesis.targets[index].kind, observation));
+        // Under older rules, a report only shows that the agent is alive.
+        if is_authoritative && has_changed && genesis.rules.observes_targets() {
             news.push(target.clone());
         }
     }
+
     if news.len() < report.targets.len() {
         return Ok((StatusCode::OK, Json(StateReportResponse { news })));
     }

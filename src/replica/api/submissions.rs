@@ -52,9 +52,12 @@ impl<K: Ord> Pace<K> {
         Arc::new(Self(Mutex::default()))
     }
 
+    /// Returns whether `sender` is within its rate limit of one request per `interval`, with bursts of
+    /// `burst`. An admitted request counts against the limit.
     fn admit(&self, sender: K, interval: Duration, burst: u32) -> bool {
         let now = Instant::now();
         let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // A sender whose whole burst is available again needs no entry.
         pace.retain(|_, refilled_at| *refilled_at > now);
         let refilled_at = pace.entry(sender).or_insert(now);
         let is_admitted = *refilled_at < now + interval * burst;
@@ -161,10 +164,12 @@ impl Submitter {
             self.refused.increment(kind, RejectionStage::Api, "signer_full");
             return Err(ApiError::TooMany("this proposer sends more than one request per second".to_owned()));
         }
+        // The queue for receipts has the lower priority, so a proposer cannot delay operators.
         self.enqueue(&self.receipts, CommandClass::Ordinary, None, kind, signer, command).await
     }
 
-    /// Submits an agent's list for the pattern with this stand-in. It has a rate limit of its own.
+    /// Submits an agent's list of a pattern's objects, under a separate rate limit. `pattern` is the
+    /// pattern's name in the form of a target name.
     pub(super) async fn submit_object_list(
         &self,
         pattern: TargetId,
@@ -189,19 +194,21 @@ impl Submitter {
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
-        let (queue, share) = match kind {
+        let (queue, class) = match kind {
             SubmissionKind::Receipt => (&self.receipts, CommandClass::Ordinary),
             SubmissionKind::OperatorRequest | SubmissionKind::Root => {
                 (&self.operator_requests, CommandClass::Urgent)
             }
         };
-        self.enqueue(queue, share, target, kind, signer, command).await
+        self.enqueue(queue, class, target, kind, signer, command).await
     }
 
+    /// Reserves a slot in the signer's quota, passes the command to the control task, and waits until
+    /// consensus has accepted it. If that fails, the slot is released.
     async fn enqueue(
         &self,
         queue: &mpsc::Sender<CommandSubmission>,
-        share: CommandClass,
+        class: CommandClass,
         target: Option<TargetId>,
         kind: SubmissionKind,
         signer: KeyId,
@@ -213,13 +220,15 @@ impl Submitter {
         };
         // A change to thousands of targets must not use the capacity reserved for stop requests.
         let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_URGENT_REQUEST_BYTES);
-        let share = if is_large { CommandClass::Ordinary } else { share };
+        let class = if is_large { CommandClass::Ordinary } else { class };
         let encoded = command.encode();
         let command = quorate_consensus::Command::new(encoded.head, encoded.body)
             .map_err(|error| refused("malformed", ApiError::TooLarge(error.to_string())))?;
+
         let digest = command.digest();
-        let is_new = match self.waiting.reserve((kind, signer), target, digest) {
+        let has_reserved_slot = match self.waiting.reserve((kind, signer), target, digest) {
             PendingAdmission::Entered => true,
+            // A duplicate is passed on again to get its own reply, but the slot belongs to the first copy.
             PendingAdmission::Waits => false,
             PendingAdmission::Ordered => return Ok(()),
             PendingAdmission::Full(count) => {
@@ -230,9 +239,10 @@ impl Submitter {
                 return Err(refused("signer_full", ApiError::TooMany(why)));
             }
         };
-        let (answer, taken) = oneshot::channel();
-        if let Err(error) = queue.try_send(CommandSubmission { command, share, answer }) {
-            if is_new {
+
+        let (answer, answered) = oneshot::channel();
+        if let Err(error) = queue.try_send(CommandSubmission { command, share: class, answer }) {
+            if has_reserved_slot {
                 self.waiting.release(&digest);
             }
             return Err(match error {
@@ -244,8 +254,8 @@ impl Submitter {
         // timeout.
         let waiting = self.waiting.clone();
         let settled = tokio::spawn(async move {
-            let answer = taken.await;
-            if is_new && !matches!(answer, Ok(Ok(()))) {
+            let answer = answered.await;
+            if has_reserved_slot && !matches!(answer, Ok(Ok(()))) {
                 waiting.release(&digest);
             }
             answer

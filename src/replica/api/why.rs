@@ -57,6 +57,8 @@ struct WhyQuery {
     after: Option<String>,
 }
 
+/// Serves one page of explanations for the policies that `name` selects. Those of the past come from the
+/// database, and those of the present from the control task.
 async fn get_why(
     State(api): State<AgentApi>,
     sources: OnCallSources,
@@ -81,6 +83,7 @@ async fn get_why(
             answered.await.map_err(|_| ApiError::Stopping)?
         }
     };
+    // Only a full page has a next one.
     let next = explanations.get(MAX_ITEMS_PER_PAGE - 1).map(|last| last.policy.clone());
     Ok(Json(WhyPage { explanations, next }))
 }
@@ -100,17 +103,20 @@ pub(super) fn check_name(genesis: &Genesis, name: &str) -> Result<(), ApiError> 
     if genesis.policy_index(name).is_some() || known().any(|known| known == name) {
         return Ok(());
     }
+    // A name that fits a pattern is probably no typo, but an object that is not a member.
     if genesis.patterns().iter().any(|pattern| name.starts_with(pattern.prefix())) {
         return Err(ApiError::NotFound(format!(
             "{name:?} is not a member of a pattern now; `quorate status` shows the objects that cannot join, and \
              `quorate history` those that were retired"
         )));
     }
+    // The search for similar names takes time in proportion to the name's length.
     let suggestion =
         if name.len() <= MAX_SUGGESTED_BYTES { suggestion_suffix(name, known()) } else { String::new() };
     Err(ApiError::NotFound(format!("no policy or target is named {name:?}{suggestion}")))
 }
 
+/// Reads one page of the explanations that were recorded for `name` at the time `at`.
 async fn explain_past(
     sources: &OnCallSources,
     genesis: &Genesis,
@@ -122,7 +128,9 @@ async fn explain_past(
     let recorded = archive.fetch_recorded_periods(at).await?;
     check_recorded(&recorded, at, genesis.parameters.window)?;
     let explanations = archive.fetch_reasons(name, at, after, MAX_ITEMS_PER_PAGE).await?;
-    if explanations.is_empty() && after.is_empty() {
+    // An empty first page is an error: the name is unknown, or nothing was recorded for it.
+    let is_first_page = after.is_empty();
+    if explanations.is_empty() && is_first_page {
         check_name(genesis, name)?;
         return Err(ApiError::NotFound(format!(
             "nothing was recorded for {name} at {}; it may have had no policy then",
@@ -135,7 +143,8 @@ async fn explain_past(
 /// Checks that the control loop was running and being recorded at `at`. The error states what is available.
 fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), ApiError> {
     let oldest = recorded.oldest_window.unwrap_or_default();
-    let slack = window.times(3).plus(Millis::from_secs(5));
+    let tolerated_lag = window.times(3).plus(Millis::from_secs(5));
+    // Reasons expire with their windows, so each period is cut off at the oldest stored window.
     let periods = || {
         recorded
             .periods
@@ -146,7 +155,8 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
     // Agreed time is a little behind the clock, so the newest period also covers the moments after its end.
     let is_newest = |until| periods().next_back().is_some_and(|(_, newest)| newest == until);
     let nothing = format!("nothing was recorded at {}", format_date(at));
-    let reaches_time = |until: UnixMillis| at <= until || (is_newest(until) && at <= until.plus(slack));
+    let reaches_time =
+        |until: UnixMillis| at <= until || (is_newest(until) && at <= until.plus(tolerated_lag));
     if !periods().any(|(since, until)| since <= at && reaches_time(until)) {
         let available = periods()
             .rev()
@@ -156,8 +166,11 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
         let covered = if available.is_empty() { "no time yet" } else { &available };
         return Err(ApiError::NotFound(format!("{nothing}; the records cover {}", covered)));
     }
+
+    // Policies are evaluated only in windows with a quorum of reports, so after a longer gap the stored
+    // reasons are out of date.
     match recorded.last_cycle {
-        Some(cycle) if at.since(cycle) > slack => Err(ApiError::NotFound(format!(
+        Some(cycle) if at.since(cycle) > tolerated_lag => Err(ApiError::NotFound(format!(
             "{nothing}: no window had a quorum of reports since {}",
             format_date(cycle)
         ))),

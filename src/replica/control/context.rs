@@ -72,20 +72,29 @@ impl ControlContext {
     pub(super) fn into_control(self, driver: CycleDriver, feed: Feed) -> (ControlTask, ControlInputs) {
         let Self { committee, me, requests, events, consensus, links, monitor, submissions, .. } = self;
         let Self {
-            store, feed: served, published, status, metrics, tracer, outside, event_sender, stop, ..
+            store,
+            feed: feed_sender,
+            published,
+            status,
+            metrics,
+            tracer,
+            outside,
+            event_sender,
+            stop,
+            ..
         } = self;
         let parameters = driver.cycle().state().genesis().parameters;
         let key = committee.key(me).map_or(KeyId::ZERO, PublicKey::id);
-        let first = status.borrow().clone();
+        let initial_status = status.borrow().clone();
         let control = ControlTask {
             me,
             windows: WindowCloser::new(monitor),
             endorsements: ConsensusRequestSender(requests),
             published,
-            feed: FeedPublisher::new(feed, served),
+            feed: FeedPublisher::new(feed, feed_sender),
             times: CycleTimes::new(committee.cluster(), parameters.window, tracer),
             metrics,
-            status_builder: ReplicaStatusBuilder::new(first, parameters, key),
+            status_builder: ReplicaStatusBuilder::new(initial_status, parameters, key),
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),

@@ -109,6 +109,7 @@ impl ReplicaEventEmitter {
         });
     }
 
+    /// Emits an event for a change that operators signed. A change of the members of patterns is only logged.
     fn record_policy_change(&mut self, change: &PolicyChange) {
         if !change.is_signed() {
             return tracing::info!(target: LOG_TARGET,
@@ -116,7 +117,7 @@ impl ReplicaEventEmitter {
                 format_truncated_names(&change.targets)
             );
         }
-        let (_, policies) = change.digests;
+        let (_replaced, policies) = change.digests;
         self.push(ReplicaEvent::PoliciesChanged {
             replica: self.replica.clone(),
             count: change.after.len(),
@@ -241,6 +242,7 @@ impl ReplicaEventEmitter {
         });
     }
 
+    /// Logs a refused request. It also emits an event if the request's digest and operator are known.
     fn emit_request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
         tracing::warn!(target: LOG_TARGET, ?request, %why, "an operator request was committed by consensus, but was rejected and has no effect");
         if let Some((digest, operator)) = request {
@@ -254,6 +256,7 @@ impl ReplicaEventEmitter {
     }
 
     fn emit_evidence(&mut self, evidence: &VerifiedEvidence) {
+        // Replayed evidence was already logged before the restart.
         if !self.is_replaying {
             log_evidence_warning(evidence);
         }

@@ -41,6 +41,7 @@ impl FeedPublisher {
     /// Applies a block's changes. `state` is the state after that block.
     pub(super) fn apply_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
         let is_reconfigured = changes.iter().any(|change| matches!(change, FoldChange::PoliciesChanged(_)));
+        // Publishing wakes all waiting agents, so skip blocks that do not affect the feed.
         if !is_reconfigured && !changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
             return;
         }
@@ -53,7 +54,8 @@ impl FeedPublisher {
             }
             for change in changes {
                 if let FoldChange::PlanLogged(plan) = change {
-                    // The state has the same plan, unless a newer one follows in this block.
+                    // Share the state's copy of the plan to save memory. The state has none if a newer plan
+                    // follows in this block.
                     let newest = state
                         .newest_plan(&plan.document().target)
                         .filter(|newest| newest.digest() == plan.digest());

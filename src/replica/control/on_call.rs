@@ -47,6 +47,8 @@ impl OnCallRecorder {
         self.recorder.repeat_all_reasons();
     }
 
+    /// Builds a block's history entries and reasons for the database, and keeps the entries in memory. It
+    /// also schedules a review of the policies, and posts the entries to chat.
     pub(super) fn record_block(
         &mut self,
         cycle: &Cycle,
@@ -66,8 +68,11 @@ impl OnCallRecorder {
                 problems.reviews.request();
             }
         }
+
+        // Replayed entries were already posted before the restart.
         if !is_replaying {
             problems.post_entries(&record.entries, state.genesis());
+            // Entries that arose between blocks, such as the start of a page, are stored with this block.
             for mut entry in problems.entries.drain(..) {
                 entry.height = folded.block.height();
                 entry.ordinal = u32::try_from(record.entries.len()).unwrap_or(u32::MAX);
@@ -101,19 +106,22 @@ impl OnCallRecorder {
         }
         let state = cycle.state();
         let now = problems.now();
-        let accepted =
+        let accepted_by_source =
             status.snapshot().sources.iter().filter_map(|row| Some((row.source.as_ref()?, row.accepted)));
-        problems.watch.record_sources(accepted, status.catalog(), &state.genesis().parameters, now);
+        problems.watch.record_sources(accepted_by_source, status.catalog(), &state.genesis().parameters, now);
+
+        // A review visits every policy, so it has a separate, slower schedule.
         if problems.reviews.is_due(now.elapsed) {
             problems.reviews.record_review(state.genesis().policies.len(), now.elapsed);
-            let losses = with_local_facts(&self.agents, status, |local| {
+            let late_loss_entries = with_local_facts(&self.agents, status, |local| {
                 problems.watch.review_policies(&self.recorder, cycle, local, now);
                 self.recorder
                     .take_late_losses(cycle, LocalFacts { inputs: Some(problems.watch.inputs()), ..local })
             });
-            problems.add_entries(losses);
+            problems.add_entries(late_loss_entries);
             problems.watch.review_series(unselected, state, now);
         }
+
         let context = FaultContext {
             is_warming_up: status.is_warming_up(),
             operators: Some(state.operators()),
@@ -129,6 +137,7 @@ impl OnCallRecorder {
         }
         problems.watcher.refresh();
         faults.extend(problems.watcher.fault(&status.snapshot().replica, now.wall));
+
         let list = problems.watch.assess(faults, state, now);
         status.show_problems(&list);
         for (target, error) in self.agents.take_new_engine_errors() {
@@ -137,6 +146,7 @@ impl OnCallRecorder {
         problems.publish(list, state);
     }
 
+    /// Answers a question from the API: it runs a read, or explains why some policies do not act.
     pub(super) fn answer(&self, question: Question, cycle: &Cycle, status: &ReplicaStatusBuilder) {
         let (policies, answer) = match question {
             Question::Why { policies, answer } => (policies, answer),
@@ -144,10 +154,13 @@ impl OnCallRecorder {
         };
         let problems = self.problems.lock();
         let snapshot = status.snapshot();
-        let missing = if snapshot.works == ServiceLevel::Holding { snapshot.without.first() } else { None };
+        // At the level `Holding`, the replica lacks something that every policy needs.
+        let missing_dependency =
+            if snapshot.works == ServiceLevel::Holding { snapshot.without.first() } else { None };
         let explanations = with_local_facts(&self.agents, status, |local| {
             let inputs = Some(problems.watch.inputs());
-            let local = LocalFacts { stalled_without: missing.map(String::as_str), inputs, ..local };
+            let local =
+                LocalFacts { stalled_without: missing_dependency.map(String::as_str), inputs, ..local };
             let indices = policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
             indices.take(MAX_ITEMS_PER_PAGE).map(|index| self.recorder.explain(cycle, index, local)).collect()
         });
@@ -156,11 +169,14 @@ impl OnCallRecorder {
     }
 }
 
+/// Calls `read` with the facts that only this replica has: its metric catalog, silent agents and engine
+/// errors.
 fn with_local_facts<T>(
     agents: &AgentActivity,
     status: &ReplicaStatusBuilder,
     read: impl FnOnce(LocalFacts<'_>) -> T,
 ) -> T {
+    // These maps grow with the fleet, so they are built only if `read` uses them.
     let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
         let rows = status.snapshot().targets.iter();
         rows.filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()

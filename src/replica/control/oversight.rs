@@ -60,7 +60,8 @@ impl DrillAndHealthTracker {
         }
     }
 
-    /// Processes a newly committed block. `since_close` returns the time since a cycle's window closed.
+    /// Records a new block's throughput and latencies, and starts a drill that the block begins.
+    /// `since_close` returns the time since a cycle's window closed.
     pub(super) fn on_block_folded(
         &mut self,
         folded: &FoldedBlock,
@@ -82,6 +83,8 @@ impl DrillAndHealthTracker {
                 && let Some(record) = state.conduct().and_then(ConductState::drill)
                 && now.since(record.began_ms) <= parameters.window.times(2).plus(parameters.deadline)
             {
+                // Only a recent start counts. A replica that is catching up must not inject the fault of an
+                // old drill.
                 self.drill =
                     Some((LocalDrill::start(self.me, record.clone(), &self.pace, now), Stopwatch::start()));
             }
@@ -97,10 +100,10 @@ impl DrillAndHealthTracker {
         consensus: &ConsensusRequestSender,
     ) {
         let Some((drill, stopwatch)) = &mut self.drill else { return };
-        let ordered = state.conduct().and_then(ConductState::drill);
+        let logged_drill = state.conduct().and_then(ConductState::drill);
         let cluster =
             ClusterProgress { links, agreed_time: state.now(), window: state.genesis().parameters.window };
-        drill.update(stopwatch.elapsed(), ordered, cluster, &self.pace);
+        drill.update(stopwatch.elapsed(), logged_drill, cluster, &self.pace);
         let fault = drill.active_fault();
         if self.injected_fault.borrow().as_ref() != fault {
             tracing::warn!(
@@ -127,17 +130,18 @@ impl DrillAndHealthTracker {
         now: UnixMillis,
     ) -> Option<Vec<Vital>> {
         let genesis = state.genesis();
+        // If the clock was set back, `now` is before this range, and a measurement is due at once.
         if (self.measured..self.measured.plus(genesis.parameters.window)).contains(&now) {
             return None;
         }
         let disk = rustix::fs::statvfs(&self.journal_dir).ok();
-        let measured = HealthMeasurementInputs {
+        let inputs = HealthMeasurementInputs {
             consensus,
             links,
             commit_time: self.pace.median_commit_latency(std::mem::replace(&mut self.measured, now)),
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             clock_tolerance: genesis.parameters.clock_tolerance(genesis.rules),
         };
-        Some(self.vitals.record_measurements(&measured, now))
+        Some(self.vitals.record_measurements(&inputs, now))
     }
 }

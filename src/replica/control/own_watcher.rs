@@ -1,6 +1,7 @@
 //! Follows the watcher that `quorate up` runs beside this replica, so that one cause pages once.
 //!
-//! Invariant: a page of the replica is held back only while another page stands for its cause, and briefly afterwards.
+//! Invariant: a page of the replica is held back only while another page covers its cause, and briefly
+//! afterwards.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,13 +33,15 @@ pub(super) struct OwnWatcher {
     started: UnixMillis,
     /// It is `None` if this replica has no watcher.
     report: Option<WatcherReport>,
-    /// When another page last stood for each of the replica's own, by key.
+    /// For each of the replica's own pages, by key, when a page of the watcher last covered it.
     joined: BTreeMap<String, Millis>,
 }
 
 impl OwnWatcher {
+    /// Reads the watcher's report, and restores which of the replica's pages it covered before the restart.
     pub(super) fn new(data_dir: &std::path::Path, memory: &PagingMemory, now: UnixMillis) -> Self {
-        // Only a report can end the page for a watcher that is down.
+        // The watcher gets time for its first report, unless it was already down. Only a report may end that
+        // page.
         let was_down = memory.paging_problems().any(|problem| problem.kind == ProblemKind::WatcherDown);
         let mut watcher = Self {
             path: data_dir.join(REPORT_FILE),
@@ -73,18 +76,22 @@ impl OwnWatcher {
         }
     }
 
-    /// Removes the pages and warnings for which an incident of the watcher stands.
+    /// Removes the replica's pages and warnings that the watcher's pages cover, so that one cause pages once.
     pub(super) fn join(&mut self, incidents: &mut Incidents, genesis: Option<&Genesis>, now: Moment) {
+        // This replica has no watcher.
         if self.report.is_none() {
             return;
         }
         for incident in &incidents.open {
-            if self.stands_for(&incident.key, genesis, now.wall) {
+            if self.is_covered(&incident.key, genesis, now.wall) {
                 self.joined.insert(incident.key.clone(), now.elapsed);
             }
         }
+        // A page stays covered for a while longer, because the replica confirms a recovery later than the
+        // watcher.
         self.joined.retain(|_, at| now.elapsed < at.plus(RECOVERY_TIME));
         for joined in incidents.open.extract_if(.., |incident| self.joined.contains_key(&incident.key)) {
+            // If the page was already sent, it ends as moved to another page, and not as resolved.
             if joined.urgency == Urgency::Page {
                 incidents.endings.insert(joined.key, Ending::Moved);
             }
@@ -95,16 +102,20 @@ impl OwnWatcher {
         self.joined.keys().cloned().collect()
     }
 
-    /// Returns whether a page about the watcher or from it already covers the incident with this key.
-    fn stands_for(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
+    /// Returns whether a page about the watcher or from it already covers the incident with this key, which
+    /// is `[warning/]KIND[/NAME]`. Only incidents that concern a remedy, a policy that acts on the watcher's
+    /// gauges, can be covered.
+    fn is_covered(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
         let key = key.strip_prefix("warning/").unwrap_or(key);
         let (kind, name) = key.split_once('/').unwrap_or((key, ""));
-        let is = |other: ProblemKind| other.as_str() == kind;
+        let kind_is = |other: ProblemKind| other.as_str() == kind;
         let policies = genesis.map_or(&[][..], |genesis| &genesis.policies);
         let mut remedies = policies.iter().filter(|policy| is_remedy(policy));
         let has_page = |policy: &Policy, scope| self.has_page(policy, scope, now);
         let lacks_gauges = |policy: &Policy| self.is_down(now) || has_page(policy, IncidentScope::Outage);
-        if is(ProblemKind::NoTelemetry) || is(ProblemKind::SourceSilent) {
+        if kind_is(ProblemKind::NoTelemetry) || kind_is(ProblemKind::SourceSilent) {
+            // The name is a source, or empty for all sources. It is silent because the watcher or its engine
+            // fails.
             let reads_source = |policy: &Policy| {
                 let mut sources =
                     policy.selectors().into_iter().filter_map(|selector| selector.source.as_ref());
@@ -112,25 +123,30 @@ impl OwnWatcher {
             };
             let is_explained = |policy| lacks_gauges(policy) || has_page(policy, IncidentScope::Engine);
             remedies.any(|policy| reads_source(policy) && is_explained(policy))
-        } else if is(ProblemKind::TargetUnreadable) || is(ProblemKind::PatternUnlisted) {
-            // The name of a target starts with the type of its engine.
+        } else if kind_is(ProblemKind::TargetUnreadable) || kind_is(ProblemKind::PatternUnlisted) {
+            // The name is a target or a pattern, which cannot be read during its engine's outage. It starts
+            // with the type of that engine.
             let is_in_engine =
                 |policy: &Policy| target_of(policy).split('/').next() == name.split('/').next();
             remedies.any(|policy| is_in_engine(policy) && has_page(policy, IncidentScope::Outage))
-        } else if is(ProblemKind::UntrackedPause) {
+        } else if kind_is(ProblemKind::UntrackedPause) {
+            // The name is a target, and the watcher already pages for its pipeline.
             remedies.any(|policy| target_of(policy) == name && has_page(policy, IncidentScope::Pipeline))
-        } else if is(ProblemKind::PauseCap) {
+        } else if kind_is(ProblemKind::PauseCap) {
+            // The name is a template, and the watcher pages for the pipeline of one of its instances.
             let is_instance = |policy: &Policy| {
                 split_instance_name(&policy.name).is_some_and(|(template, _)| template == name)
             };
             remedies.any(|policy| is_instance(policy) && has_page(policy, IncidentScope::Pipeline))
         } else {
+            // For all other kinds, the name may be that of the remedy itself.
             let policy = genesis.and_then(|genesis| genesis.policy(name)).filter(|policy| is_remedy(policy));
             policy.is_some_and(|policy| lacks_gauges(policy) || has_page(policy, IncidentScope::Pipeline))
         }
     }
 
-    /// Returns whether the watcher pages for the pipeline or the engine whose gauge a remedy reads.
+    /// Returns whether the watcher has a page of this scope for the pipeline or engine whose gauge `remedy`
+    /// reads.
     fn has_page(&self, remedy: &Policy, scope: IncidentScope, now: UnixMillis) -> bool {
         let attribute = |key| {
             remedy
@@ -143,11 +159,13 @@ impl OwnWatcher {
             .iter()
             .filter(|incident| incident.is_page && incident.scope == scope)
             .peekable();
+        // Skip the search for attributes in the usual case that there is no page.
         if pages.peek().is_none() {
             return false;
         }
         let engine = attribute("engine");
         let pipeline = attribute("pipeline");
+        // A remedy that names no engine matches all. A page about one pipeline must also match by name.
         pages.any(|page| {
             engine.as_ref().is_none_or(|engine| *engine == page.engine)
                 && (scope != IncidentScope::Pipeline || pipeline.as_ref() == Some(&page.name))
@@ -211,7 +229,7 @@ mod tests {
             let mut watcher = OwnWatcher::new("missing".as_ref(), &PagingMemory::default(), UnixMillis::ZERO);
             watcher.report = Some(WatcherReport { at: UnixMillis::ZERO, incidents: vec![incident] });
             let now = UnixMillis::ZERO.plus(age);
-            let joined = KEYS.map(|key| watcher.stands_for(key, Some(file.placeholder_genesis()), now));
+            let joined = KEYS.map(|key| watcher.is_covered(key, Some(file.placeholder_genesis()), now));
             let joined = String::from_iter(joined.map(|is_joined| if is_joined { 'x' } else { '.' }));
             assert_eq!(joined, expected, "{engine} {scope:?} {age:?}");
             assert_eq!(watcher.fault("r0", now).is_some(), age == late);

@@ -76,20 +76,23 @@ impl ProblemHandle {
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
         let file = StateFile::read(data_dir);
         let memory = match file.sender_state::<PagingMemory>() {
+            // The file comes from a backup, so its pages must be confirmed again.
             Some(memory) if file.is_restored() => memory.restored(),
             Some(memory) => memory,
+            // Without saved state, import the lists of names that an earlier release may have left.
             None => {
-                let take = |name: &str| {
+                let read_and_remove = |name: &str| {
                     let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
-                    // A list that stayed would be out of date if it were ever read again.
+                    // Remove the list, because it would be out of date if it were ever read again.
                     drop(fs::remove_file(data_dir.join(name)));
                     text
                 };
-                PagingMemory::from_name_lists(take, now.wall)
+                PagingMemory::from_name_lists(read_and_remove, now.wall)
             }
         };
         let paging = memory.paging_problems().map(|page| (page.key(), page.clone())).collect();
         let mut watch = ProblemWatch::new(&identity.me.to_string(), settings.page_after, memory, now);
+
         let Identity { cluster, me, key } = identity;
         let cluster = format!("{:.8}", cluster.to_string());
         let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
@@ -97,9 +100,10 @@ impl ProblemHandle {
             id: format!("quorate/{cluster}/{:.8}", key.to_string()),
             name: format!("server {me}{host}, in cluster {cluster}"),
         };
+
         let mut watcher = OwnWatcher::new(data_dir, watch.memory(), now.wall);
-        let first = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
-        let pager = Pager::start(settings.delivery.clone(), sender, file, first);
+        let first_assessment = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
+        let pager = Pager::start(settings.delivery.clone(), sender, file, first_assessment);
         shared.set_has_destinations(pager.has_destinations());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
@@ -130,9 +134,10 @@ impl ProblemState {
         Moment { wall: steady_clock(), elapsed: self.stopwatch.elapsed() }
     }
 
-    /// Returns whether the list must be renewed now, and if so assumes that it will be.
+    /// Returns whether the list of problems must be renewed now, and if so records the renewal. That is the
+    /// case if the list is old, an urgent fact has changed, or a review of the policies is due.
     pub(super) fn start_renewal(&mut self, status: &StatusSnapshot) -> bool {
-        let urgent = (
+        let urgent_facts = (
             status.not_ready.iter().map(|not_ready| not_ready.reason).collect(),
             status.peers.iter().map(|peer| (peer.connected, peer.not_voting)).collect(),
             status.alarms.len() + status.evidence.len(),
@@ -141,10 +146,10 @@ impl ProblemState {
         let is_current = self
             .renewed
             .as_ref()
-            .is_some_and(|(at, facts)| now < at.plus(RENEWAL_INTERVAL) && *facts == urgent);
+            .is_some_and(|(at, facts)| now < at.plus(RENEWAL_INTERVAL) && *facts == urgent_facts);
         let is_due = self.reviews.is_due(now) || !is_current;
         if is_due {
-            self.renewed = Some((now, urgent));
+            self.renewed = Some((now, urgent_facts));
         }
         is_due
     }
@@ -188,18 +193,23 @@ impl ProblemState {
         })
     }
 
+    /// Sends the list of problems to the pager and the API, and adds a history entry for each page that has
+    /// started or ended.
     pub(super) fn publish(&mut self, problems: Vec<Problem>, state: &ReplicatedState) {
         let now = self.now();
         let links = &self.settings.links;
         self.pager.publish(assess(&mut self.watch, &mut self.watcher, &problems, Some(state), links, now));
         self.shared.publish_incidents(self.watcher.incidents(now.wall));
+
+        // Compare with the previous pages. Each page that continues is removed from `ended`.
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let mut ended =
             std::mem::replace(&mut self.paging, pages.map(|page| (page.key(), page.clone())).collect());
         let started = Vec::from_iter(
             self.paging.iter().filter(|(key, _)| ended.remove(key).is_none()).map(|(_, page)| page),
         );
-        // An outage has an entry of its own, and other replicas could not confirm a local problem.
+        // Two kinds of page stay out of the history: an outage, which has its own entry, and a local problem,
+        // which other replicas could not confirm.
         let changes =
             started.iter().map(|page| (*page, true)).chain(ended.values().map(|page| (page, false)));
         let recorded =
@@ -211,6 +221,7 @@ impl ProblemState {
     }
 }
 
+/// Groups the problems into incidents for the pager, without those that the watcher's pages cover.
 fn assess(
     watch: &mut ProblemWatch,
     watcher: &mut OwnWatcher,
@@ -226,6 +237,7 @@ fn assess(
     for incident in &mut incidents {
         incident.message.link = links.find(&incident.subjects);
     }
+    // The pager saves this state to disk, so it is passed on only if it has changed.
     let changed_memory =
         if watch.take_memory_change() { serde_json::to_value(watch.memory()).ok() } else { None };
     Assessment {

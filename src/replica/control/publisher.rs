@@ -45,13 +45,13 @@ impl StatePublisher {
         closed: ClosedEpoch,
         heard: AgentActivity,
     ) -> (Self, AgentApi, SubmissionReceiver) {
-        let (operations, seen) = watch::channel(Arc::new(state.operator_state().clone()));
-        let (beliefs, believed) = watch::channel(Arc::new(last_known_target_states(state)));
-        let (in_force, policies) = watch::channel(ActivePolicies::new(state.genesis()));
-        let (requests, outcomes) = watch::channel(Arc::default());
-        let (series, known) = watch::channel(Arc::default());
-        let (evidence, proven) = watch::channel(Arc::new(state.evidence().clone()));
-        let (conduct, held) = watch::channel(state.conduct().cloned().map(Arc::new));
+        let (operations, operations_receiver) = watch::channel(Arc::new(state.operator_state().clone()));
+        let (beliefs, beliefs_receiver) = watch::channel(Arc::new(last_known_target_states(state)));
+        let (in_force, in_force_receiver) = watch::channel(ActivePolicies::new(state.genesis()));
+        let (requests, requests_receiver) = watch::channel(Arc::default());
+        let (series, series_receiver) = watch::channel(Arc::default());
+        let (evidence, evidence_receiver) = watch::channel(Arc::new(state.evidence().clone()));
+        let (conduct, conduct_receiver) = watch::channel(state.conduct().cloned().map(Arc::new));
         let refused = RefusedDocuments::default();
         let (submitter, submissions) = create_queues(refused.clone());
         let operators = state.operators().clone();
@@ -60,13 +60,13 @@ impl StatePublisher {
         let api = AgentApi {
             feed,
             members: Arc::new(members),
-            in_force: policies,
-            operations: seen,
-            beliefs: believed,
-            requests: outcomes,
-            series: known,
-            evidence: proven,
-            conduct: held,
+            in_force: in_force_receiver,
+            operations: operations_receiver,
+            beliefs: beliefs_receiver,
+            requests: requests_receiver,
+            series: series_receiver,
+            evidence: evidence_receiver,
+            conduct: conduct_receiver,
             heard,
             submitter,
             refused: refused.clone(),
@@ -107,8 +107,10 @@ impl StatePublisher {
         });
     }
 
+    /// Publishes the parts of `state` that a block's changes affect, and counts the documents that it
+    /// refused.
     pub(crate) fn publish_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
-        let mut has_operations = false;
+        let mut may_change_operator_state = false;
         for change in changes {
             match change {
                 FoldChange::ReceiptRefused { why, .. } => {
@@ -120,33 +122,33 @@ impl StatePublisher {
                         RejectionStage::Fold,
                         why.as_str(),
                     );
-                    has_operations = true;
+                    may_change_operator_state = true;
                 }
-                // These also change the operations state: a receipt consumes its counter, and a plan may be
-                // waiting for approvals.
-                FoldChange::OperatorRequestLogged { .. } => has_operations = true,
+                // Receipts and plans change the operator state too: a receipt uses up its counter, and a plan
+                // may be waiting for approvals.
+                FoldChange::OperatorRequestLogged { .. } => may_change_operator_state = true,
                 FoldChange::ReceiptLogged { receipt, .. } => {
-                    has_operations = true;
+                    may_change_operator_state = true;
                     self.publish_target_state(&receipt.target, state);
                 }
                 FoldChange::PlanLogged(plan) => {
-                    has_operations = true;
+                    may_change_operator_state = true;
                     self.publish_target_state(&plan.document().target, state);
                 }
                 FoldChange::Target { target, .. } => {
-                    has_operations = true;
+                    may_change_operator_state = true;
                     self.publish_target_state(target, state);
                 }
                 FoldChange::PoliciesChanged(_) => {
-                    has_operations = true;
+                    may_change_operator_state = true;
                     self.publish_policies(state);
                 }
                 FoldChange::RootRefused(why) => {
                     self.refused.increment(SubmissionKind::Root, RejectionStage::Fold, why.as_str());
                 }
                 FoldChange::WindowClosed(closed) => {
-                    let most = state.genesis().parameters.series_limit as usize;
-                    self.series.send_modify(|known| Arc::make_mut(known).record_window(closed, most));
+                    let max_series = state.genesis().parameters.series_limit as usize;
+                    self.series.send_modify(|known| Arc::make_mut(known).record_window(closed, max_series));
                 }
                 FoldChange::TimeMoved(_)
                 | FoldChange::Gap { .. }
@@ -166,7 +168,7 @@ impl StatePublisher {
         if changes.iter().any(FoldChange::may_affect_conduct) {
             self.publish_conduct(state);
         }
-        if has_operations {
+        if may_change_operator_state {
             self.publish_operations(state);
         }
     }
@@ -204,6 +206,7 @@ impl StatePublisher {
             let has_new_proposal = log.restore_signers(state.operator_state(), proposer);
             log.restore(state.operator_state(), state.operators()) || has_new_proposal
         });
+        // The skipped blocks may have contained any pending document, so release all quota slots.
         self.waiting.clear();
     }
 

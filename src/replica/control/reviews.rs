@@ -21,14 +21,18 @@ impl ReviewSchedule {
         self.due = Some(Millis::ZERO);
     }
 
-    /// Requests a review of a closed window. It may wait if the next window should have closed by now too.
+    /// Requests a review for a closed window. It is immediate, unless the replica is catching up.
     pub(super) fn request_for_window(
         &mut self,
         closed: WindowIndex,
         parameters: &Parameters,
         wall: UnixMillis,
     ) {
-        if wall > closed.next().end_time(parameters.window).plus(parameters.grace).plus(parameters.settle) {
+        let next_window_due =
+            closed.next().end_time(parameters.window).plus(parameters.grace).plus(parameters.settle);
+        let is_catching_up = wall > next_window_due;
+        if is_catching_up {
+            // Leave a gap after the previous review, but do not postpone one that is already due.
             self.due.get_or_insert(self.end_of_gap);
         } else {
             self.request();

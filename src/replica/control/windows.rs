@@ -63,10 +63,12 @@ impl WindowCloser {
         let Some(oldest) = self.closings.front_mut() else { return std::future::pending().await };
         let mut closed = oldest.wait_until_closed().await.ok();
         self.closings.pop_front();
-        let by_other_policies = self.closings_under_old_policies > 0;
+        let is_under_old_policies = self.closings_under_old_policies > 0;
         self.closings_under_old_policies = self.closings_under_old_policies.saturating_sub(1);
         if let Some(WindowResult { unseen, .. }) = &mut closed {
-            unseen.anything |= (unseen.others || unseen.unheard_others) && by_other_policies;
+            // A loss among the sources that the old policies did not name may affect a source that the new
+            // ones do, so it counts as a possible loss for every source.
+            unseen.anything |= (unseen.others || unseen.unheard_others) && is_under_old_policies;
         }
         closed
     }

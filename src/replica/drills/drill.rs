@@ -75,11 +75,11 @@ impl LocalDrill {
     }
 
     /// Updates the measurements and checks whether the drill must end. `elapsed` is the monotonic time since
-    /// its start. `ordered` is the drill that is running according to the log.
+    /// its start. `logged_drill` is the drill that is running according to the log.
     pub(crate) fn update(
         &mut self,
         elapsed: Millis,
-        ordered: Option<&DrillRecord>,
+        logged_drill: Option<&DrillRecord>,
         cluster: ClusterProgress<'_>,
         pace: &PerformanceHistory,
     ) {
@@ -88,19 +88,26 @@ impl LocalDrill {
         }
         let ClusterProgress { links, agreed_time, window } = cluster;
         let DrillRecord { request, drill, .. } = &self.record;
+
+        // A replica that injects the fault stops if the rest of the cluster fails too. There may then be no
+        // quorum left to end the drill.
         if drill.replicas.contains(&self.me) {
             for link in links.peers.iter().filter(|link| !drill.replicas.contains(&link.peer)) {
-                let (frames, last) =
+                let (frame_count, last_frame_at) =
                     self.peer_activity.entry(link.peer).or_insert((link.received_frames, elapsed));
-                if *frames != link.received_frames {
-                    *frames = link.received_frames;
-                    *last = elapsed;
+                if *frame_count != link.received_frames {
+                    *frame_count = link.received_frames;
+                    *last_frame_at = elapsed;
                 }
-                let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_MARGIN);
+                // A peer sends a report in every window, so two windows without a frame mean that it has
+                // failed.
+                let is_silent = elapsed > last_frame_at.plus(window.times(2)).plus(SILENCE_MARGIN);
                 if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
                     self.report.ended_for = Some(format!("the replica lost contact with {}", link.peer));
                 }
             }
+
+            // Agreed time advances with every window, as long as consensus works.
             if agreed_time != self.agreed_time {
                 self.agreed_time = agreed_time;
                 self.agreed_time_changed_at = elapsed;
@@ -111,8 +118,10 @@ impl LocalDrill {
                     .get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
             }
         }
-        let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);
-        self.report.is_over = !is_ordered || elapsed >= drill.lasts_ms || self.report.ended_for.is_some();
+
+        let is_still_logged = logged_drill.is_some_and(|logged_drill| logged_drill.request == *request);
+        self.report.is_over =
+            !is_still_logged || elapsed >= drill.lasts_ms || self.report.ended_for.is_some();
         self.report.during =
             pace.summarize(self.started_at..self.started_at.plus(elapsed.min(drill.lasts_ms)));
     }
@@ -122,16 +131,20 @@ impl LocalDrill {
         (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
     }
 
+    /// Returns the faults that consensus must inject now. Database and relay outages are injected elsewhere.
     pub(crate) fn consensus_faults(&self, size: CommitteeSize) -> InjectedFaults {
         let none = InjectedFaults::default();
-        let span = |span: &Millis| Duration::from_millis(span.as_millis());
+        let to_duration = |to_duration: &Millis| Duration::from_millis(to_duration.as_millis());
         match self.active_fault() {
             Some(DrillFault::StopLeader {}) => InjectedFaults { withholds_proposals: true, ..none },
-            Some(DrillFault::DelayLinks { by_ms }) => InjectedFaults { link_delay: span(by_ms), ..none },
+            Some(DrillFault::DelayLinks { by_ms }) => {
+                InjectedFaults { link_delay: to_duration(by_ms), ..none }
+            }
             Some(DrillFault::CutLinks { peers }) => {
+                // An empty list means all peers.
                 let is_cut = |peer: &ReplicaIndex| peers.is_empty() || peers.contains(peer);
-                // Keep receiving if no link to a replica outside the drill would remain. Otherwise the end of
-                // the drill would never arrive.
+                // Incoming frames are dropped too, but only if a link to a replica outside the drill remains.
+                // Otherwise the end of the drill would never arrive.
                 let is_deaf =
                     size.indices().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
                 InjectedFaults {
@@ -140,7 +153,7 @@ impl LocalDrill {
                     ..none
                 }
             }
-            Some(DrillFault::SlowDisk { by_ms }) => InjectedFaults { sync_delay: span(by_ms), ..none },
+            Some(DrillFault::SlowDisk { by_ms }) => InjectedFaults { sync_delay: to_duration(by_ms), ..none },
             Some(DrillFault::StopPostgres {} | DrillFault::StopRelay {}) | None => none,
         }
     }

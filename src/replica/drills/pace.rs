@@ -51,6 +51,7 @@ impl PerformanceHistory {
         }
     }
 
+    /// Counts a block's commands, and records the commit latency of those that this replica submitted.
     pub(crate) fn record_commit(&mut self, block: &Block, now: UnixMillis) {
         let commands = block.payload().commands();
         self.bucket_at(now).commands += commands.len() as u64;
@@ -90,9 +91,11 @@ impl PerformanceHistory {
 
     /// Returns throughput and latency over the whole seconds of a period, limited to the part in which this
     /// replica was running.
-    pub(crate) fn summarize(&self, span: Range<UnixMillis>) -> DrillMeasurements {
-        let first = self.seconds.keys().next().map_or(u64::MAX, |first| unix_second(span.start).max(*first));
-        let end = unix_second(span.end).max(first);
+    pub(crate) fn summarize(&self, period: Range<UnixMillis>) -> DrillMeasurements {
+        // Without any measurements, `u64::MAX` makes the range of seconds empty.
+        let first =
+            self.seconds.keys().next().map_or(u64::MAX, |first| unix_second(period.start).max(*first));
+        let end = unix_second(period.end).max(first);
         let seconds = || self.seconds.range(first..end).map(|(_, second)| second);
         let mut commits: Vec<Millis> = seconds().flat_map(|second| &second.commits).copied().collect();
         commits.sort_unstable();

@@ -74,6 +74,7 @@ pub(crate) fn record_start(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Res
 /// another key.
 fn last_started_epoch(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
     let path = data_dir.join(START_RECORD_FILE);
+    // The file contains `EPOCH KEY_ID`.
     let epoch = match fs::read_to_string(&path) {
         Ok(text) => match text.trim().split_once(' ').and_then(|(epoch, id)| Some((epoch.parse().ok()?, id)))
         {
@@ -99,16 +100,17 @@ async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membershi
         let secret = member.key.clone();
         if peer != member.me {
             answers.spawn(async move {
-                let has_met = peer_has_seen_key(cluster, epoch, &secret, (key, &address)).await;
-                has_met.unwrap_or(false).then(|| peer.to_string())
+                let has_seen = peer_has_seen_key(cluster, epoch, &secret, (key, &address)).await;
+                // An unreachable peer proves nothing.
+                has_seen.unwrap_or(false).then(|| peer.to_string())
             });
         }
     }
     let needed = member.epochs.chain.peers_needed_to_prove_journal_loss();
-    let mut witnesses = Vec::new();
-    while witnesses.len() < needed && witnesses.len() + answers.len() >= needed {
-        witnesses.extend(answers.join_next().await?.ok().flatten());
+    let mut confirming = Vec::new();
+    while confirming.len() < needed && confirming.len() + answers.len() >= needed {
+        confirming.extend(answers.join_next().await?.ok().flatten());
     }
-    witnesses.sort();
-    (witnesses.len() >= needed).then_some(witnesses)
+    confirming.sort();
+    (confirming.len() >= needed).then_some(confirming)
 }

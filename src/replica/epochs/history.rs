@@ -137,12 +137,16 @@ impl EpochHistory {
                 return Ok(None);
             }
             let (mut opened, mut remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
+            // An epoch after the first starts from the previous epoch's final state. Write that state if the
+            // journal lacks it, which requires closing the journal first.
             if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
                 drop(opened);
                 let reported = self.init_journal(&cycle_config, genesis, key, ended.take())?;
                 (opened, remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
                 remembered.reported = reported;
             }
+
+            // Unless the journal's checkpoint ends the epoch, this is the epoch to run.
             let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::from_checkpoint_record)
             else {
                 if cycle_config.genesis.rules.suspects_before_view_changes() {
@@ -170,39 +174,48 @@ impl EpochHistory {
     /// last report that this replica signed in the previous epoch.
     fn init_journal(
         &self,
-        seat: &CycleConfig,
+        config: &CycleConfig,
         genesis: &Genesis,
         key: &SecretKey,
         ended: Option<FinalState>,
     ) -> Result<Option<SigningRecord>, ReplicaError> {
-        let epoch = seat.committee.epoch();
-        let before = epoch.previous().and_then(|before| self.chain.cycle_config(before, genesis, key));
-        let Some(before) = before else { return Ok(None) };
-        let directory = self.journal_path(before.committee.epoch());
+        let epoch = config.committee.epoch();
+        // There is nothing to copy if this replica was not in the previous epoch, or has no journal of it.
+        let previous = epoch.previous().and_then(|previous| self.chain.cycle_config(previous, genesis, key));
+        let Some(previous) = previous else { return Ok(None) };
+        let directory = self.journal_path(previous.committee.epoch());
         if !directory.exists() {
             return Ok(None);
         }
-        let Some(origin) = seat.committee.origin() else { return Ok(None) };
+        let Some(origin) = config.committee.origin() else { return Ok(None) };
+
+        // Prefer the final state in memory to reading the previous journal.
         let remembered = match ended.filter(|ended| ended.record.checkpoint.height() == origin.height) {
             Some(FinalState { record, signing_records: seals }) => {
                 ControlRecoveryData { base: Some(record), seals, ..ControlRecoveryData::default() }
             }
-            None => open_journal(consensus_config(&before), &directory).map(|(_, remembered)| remembered)?,
+            None => {
+                open_journal(consensus_config(&previous), &directory).map(|(_, remembered)| remembered)?
+            }
         };
         // An earlier report is only relevant if the window length is unchanged.
-        let has_same_window = before.genesis.parameters.window == seat.genesis.parameters.window;
+        let has_same_window = previous.genesis.parameters.window == config.genesis.parameters.window;
         let is_report =
-            |seal: &&SigningRecord| has_same_window && matches!(seal, SigningRecord::Report { .. });
-        let reported = remembered.seals.iter().rev().find(is_report).cloned();
+            |record: &&SigningRecord| has_same_window && matches!(record, SigningRecord::Report { .. });
+        let last_report = remembered.seals.iter().rev().find(is_report).cloned();
+
+        // Use the checkpoint if it is the state that the new root names. Otherwise replay the blocks after
+        // it.
         let state = match remembered.base {
             Some(base) if base.snapshot.id() == SnapshotId::from_origin(origin) => Some(base.snapshot),
-            _ => rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok(),
+            _ => rebuild_cycle_at(origin.height, previous, &remembered)?.snapshot_in_chunks().ok(),
         };
+        // The replay gives another state if the previous journal lacks its last blocks.
         if let Some(state) = state.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
-            task::init_journal(consensus_config(seat), &self.journal_path(epoch), random_salt()?, state)?;
+            task::init_journal(consensus_config(config), &self.journal_path(epoch), random_salt()?, state)?;
             self.remove_old_journal(epoch);
         }
-        Ok(reported)
+        Ok(last_report)
     }
 
     /// Returns a reader for the previous epoch, to backfill a database that lacks some of its blocks. Returns
@@ -212,15 +225,17 @@ impl EpochHistory {
         genesis: &Genesis,
         key: &SecretKey,
     ) -> Result<Option<PreviousEpoch>, ReplicaError> {
-        let newest = self.roots().newest_root().committee();
-        let former = newest.epoch().previous().filter(|epoch| self.journal_path(*epoch).exists());
-        let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
+        let committee = self.roots().newest_root().committee();
+        let previous = committee.epoch().previous().filter(|epoch| self.journal_path(*epoch).exists());
+        let Some((epoch, origin)) = previous.zip(committee.origin()) else { return Ok(None) };
         let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
-        let core = consensus_config(&config);
+        let consensus = consensus_config(&config);
         let directory = self.journal_path(epoch);
         let salt = random_salt()?;
         let (journal, requests) = mpsc::channel(1);
-        tokio::task::spawn_blocking(move || task::serve_past_epoch_reads(&core, &directory, salt, requests));
+        tokio::task::spawn_blocking(move || {
+            task::serve_past_epoch_reads(&consensus, &directory, salt, requests);
+        });
         Ok(Some(PreviousEpoch { config, last: origin.height, journal }))
     }
 
@@ -242,10 +257,11 @@ impl EpochHistory {
 /// lower.
 pub(crate) fn rebuild_cycle_at(
     height: Height,
-    seat: CycleConfig,
+    config: CycleConfig,
     remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
-    let mut cycle = restore_cycle(seat, remembered)?;
+    let mut cycle = restore_cycle(config, remembered)?;
+    // Only the state is wanted, so the cycle signs nothing and its outputs are discarded.
     cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
     for committed in remembered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
         cycle.commit(&committed.block);
@@ -256,25 +272,27 @@ pub(crate) fn rebuild_cycle_at(
 
 /// Restores the control cycle from the journal's newest checkpoint.
 pub(crate) fn restore_cycle(
-    seat: CycleConfig,
+    config: CycleConfig,
     remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
-    let mut cycle = Cycle::new(seat).expect("the genesis was checked");
+    let mut cycle = Cycle::new(config).expect("the genesis was checked");
     if let Some(CheckpointRecord { checkpoint, snapshot }) = &remembered.base {
         let unreadable = |error| ReplicaError::Snapshot { height: checkpoint.height(), error };
-        let verified = |target: &TargetId| remembered.previous_feed.as_ref()?.plans(target)?.back().cloned();
-        cycle.install_reusing(&snapshot.to_bytes(), &verified).map_err(unreadable)?;
+        // The previous epoch's feed has verified plans, which are reused instead of verified again.
+        let verified_plan =
+            |target: &TargetId| remembered.previous_feed.as_ref()?.plans(target)?.back().cloned();
+        cycle.install_reusing(&snapshot.to_bytes(), &verified_plan).map_err(unreadable)?;
     }
     Ok(cycle)
 }
 
-fn consensus_config(seat: &CycleConfig) -> Config {
+fn consensus_config(config: &CycleConfig) -> Config {
     Config {
-        committee: Arc::clone(&seat.committee),
-        me: seat.me,
-        key: seat.key.clone(),
+        committee: Arc::clone(&config.committee),
+        me: config.me,
+        key: config.key.clone(),
         times: ViewTimeouts::default(),
-        checkpoint_interval: seat.genesis.parameters.checkpoint_interval,
+        checkpoint_interval: config.genesis.parameters.checkpoint_interval,
     }
 }
 

@@ -32,6 +32,7 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let epochs = EpochHistory::read(&config.data_dir, read_first_root(config)?)?;
     let path = config.data_dir.join(HANDOVER_DONE_FILE);
     let epoch = format!("{}\n", epochs.chain.epoch());
+    // An earlier run has already finished the handover to this epoch.
     if fs::read_to_string(&path).is_ok_and(|finished| finished == epoch) {
         return Ok(());
     }
@@ -47,7 +48,7 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
                 )
                 .await
             }
-            // The replacement replica may already be using the address.
+            // The replacement replica may already be using the address, so keep waiting without serving.
             Err(error) => {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot listen on this address to serve the epoch's final certificate");
                 pending().await
@@ -61,6 +62,8 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     replace_file(&path, epoch.as_bytes()).map_err(|error| ReplicaError::Unreadable { path, error })
 }
 
+/// Polls the members of the next committee until so many have started its epoch that every quorum includes
+/// one. It logs the others meanwhile.
 async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let next = epochs.roots().newest_root();
     let cluster = next.committee().cluster();
@@ -75,6 +78,7 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
         let name = format!("{index} at {address}");
         awaited.insert(name.clone());
         started.spawn(async move {
+            // A member has started the next epoch once it serves the proof that the previous one has ended.
             while !matches!(
                 fetch_epoch_end_proof(cluster, ended, &secret, (key, &address)).await,
                 Ok(Some(_))
@@ -84,9 +88,10 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
             name
         });
     }
-    let spare = awaited.len() - epochs.chain.members_required_before_shutdown();
+
+    let may_remain_unstarted = awaited.len() - epochs.chain.members_required_before_shutdown();
     let mut progress = tokio::time::interval(PROGRESS_LOG_INTERVAL);
-    while awaited.len() > spare {
+    while awaited.len() > may_remain_unstarted {
         tokio::select! {
             Some(Ok(name)) = started.join_next() => {
                 awaited.remove(&name);
@@ -95,7 +100,7 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
                 target: LOG_TARGET,
                 "this replica has left the committee, and keeps serving the final certificate of epoch \
                      {ended} until {} more of these replicas have started epoch {epoch}: {}",
-                awaited.len() - spare,
+                awaited.len() - may_remain_unstarted,
                 Vec::from_iter(awaited.iter().cloned()).join(", ")
             ),
         }

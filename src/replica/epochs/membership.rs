@@ -88,6 +88,8 @@ impl Participation {
         if epochs.chain.role(&key.public()) == EpochRole::Former {
             return Err(ReplicaError::Left { epoch: epochs.roots().newest_root().committee().epoch() });
         }
+
+        // The key is in no known root, so it must be listed in the next root, which an operator supplies.
         let not_named = || ReplicaError::NotAReplica { path: config.key_file.clone() };
         let path = config.next_root_file.clone().ok_or_else(not_named)?;
         let others = read_peers_from_root(&path, &key.public())?.ok_or_else(not_named)?;
@@ -124,13 +126,13 @@ impl Membership {
     /// of what this replica signed in it is lost.
     pub fn close(&mut self, epoch: Epoch) -> Result<ClosingStatement, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
-        let entered = self
-            .open_newest_epoch(None, &mut None)?
-            .ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
+        let entered =
+            self.open_existing_epoch()?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
         let EnteredEpoch { cycle_config, opened, remembered } = entered;
         if cycle_config.committee.epoch() != epoch {
             return Err(cannot("it is in a different epoch"));
         }
+        // An epoch after the first has its initial state as a checkpoint in the journal.
         if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
             return Err(cannot("it does not have the epoch's initial state"));
         }
@@ -150,7 +152,7 @@ impl Membership {
     /// Opens the newest journal, and returns whether an epoch could continue from its state. It signs nothing.
     #[doc(hidden)]
     pub fn has_recoverable_state(&mut self) -> Result<bool, ReplicaError> {
-        let entered = self.open_newest_epoch(None, &mut None)?;
+        let entered = self.open_existing_epoch()?;
         Ok(entered.is_some_and(|entered| entered.opened.committed_height() > Height::ZERO))
     }
 
@@ -173,9 +175,12 @@ impl Membership {
         {
             self.epochs.record_own_ending(&ending)?;
         }
-        let mut checked = None;
+
+        // A missing journal is created in a second pass, after a check that it was not lost. Otherwise this
+        // key could sign again what it has signed before.
+        let mut first_start_epoch = None;
         loop {
-            if let Some(entered) = self.open_newest_epoch(checked, &mut ended)? {
+            if let Some(entered) = self.open_newest_epoch(first_start_epoch, &mut ended)? {
                 first_start::record_start(
                     &config.data_dir,
                     entered.cycle_config.committee.epoch(),
@@ -184,10 +189,17 @@ impl Membership {
                 return Ok(entered);
             }
             first_start::check_first_start(config, self).await?;
-            checked = Some(self.epochs.chain.epoch());
+            first_start_epoch = Some(self.epochs.chain.epoch());
         }
     }
 
+    /// Opens the newest epoch's journal, or returns `None` if it is missing.
+    fn open_existing_epoch(&mut self) -> Result<Option<EnteredEpoch>, ReplicaError> {
+        self.open_newest_epoch(None, &mut None)
+    }
+
+    /// Opens the newest epoch like [`EpochHistory::enter_newest_epoch`], and updates this membership to that
+    /// epoch.
     fn open_newest_epoch(
         &mut self,
         first_start: Option<Epoch>,
@@ -212,9 +224,9 @@ impl PendingMember {
     /// # Errors
     /// Returns [`ReplicaError`] if an ending cannot be written to disk.
     pub async fn wait_for_epoch(mut self) -> Result<Membership, ReplicaError> {
-        let mut reported = None;
+        let mut logged_error = None;
         loop {
-            let mut is_news = false;
+            let mut has_advanced = false;
             for (key, address) in &self.others {
                 let newest = self.epochs.roots().newest_root().committee();
                 let cluster = newest.cluster();
@@ -222,8 +234,9 @@ impl PendingMember {
                 let answer = match fetch_epoch_end_proof(cluster, epoch, &self.key, (*key, address)).await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        if reported.is_none() {
-                            reported = Some(error.to_string());
+                        // Log only the first failure, because the peers are polled every second.
+                        if logged_error.is_none() {
+                            logged_error = Some(error.to_string());
                             tracing::info!(
                                 target: LOG_TARGET,
                                 %error, "waiting for this replica's first epoch to start"
@@ -233,19 +246,21 @@ impl PendingMember {
                     }
                 };
                 match answer.map(|ending| self.epochs.record_ending(&ending, EpochProgress::default())) {
-                    Some(Ok(())) => is_news = true,
+                    Some(Ok(())) => has_advanced = true,
                     // This peer is faulty. Another peer will return the valid ending.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
                         tracing::warn!(target: LOG_TARGET, %error, peer = address, "a peer sent an invalid proof that an epoch has ended; ignoring it");
                     }
                     Some(Err(error)) => return Err(error),
+                    // The peer has no proof that this epoch has ended.
                     None => {}
                 }
                 if let Some(member) = Membership::from_newest_epoch(&self.epochs, &self.genesis, &self.key) {
                     return Ok(member);
                 }
             }
-            if !is_news {
+            // After one epoch's ending, ask for the next one at once.
+            if !has_advanced {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -279,5 +294,6 @@ fn read_peers_from_root(
     };
     let all: Vec<_> = root.replicas.iter().filter_map(member).collect();
     let others: Vec<_> = all.iter().filter(|(key, _)| key != me).cloned().collect();
-    Ok((others.len() < all.len()).then_some(others))
+    let lists_me = others.len() < all.len();
+    Ok(lists_me.then_some(others))
 }

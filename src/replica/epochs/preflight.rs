@@ -8,7 +8,8 @@ use quorate_store::DatabaseAddress;
 /// journal.
 #[must_use]
 pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
-    let files = Participation::read(config).and_then(|participation| match participation {
+    // A missing journal is an error only if this replica has already run in the epoch.
+    let file_check = Participation::read(config).and_then(|participation| match participation {
         Participation::Member(member)
             if first_start::is_journal_missing(&member.epochs.journal_path(member.epochs.chain.epoch())) =>
         {
@@ -17,7 +18,11 @@ pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
         Participation::Member(_) | Participation::Appointed(_) => Ok(()),
     });
     let url = config.database.as_ref().and_then(|url| DatabaseAddress::parse(url.reveal()).err());
-    files.err().into_iter().chain(url.map(|error| ReplicaError::Store(StoreStartError::Url(error)))).collect()
+    file_check
+        .err()
+        .into_iter()
+        .chain(url.map(|error| ReplicaError::Store(StoreStartError::Url(error))))
+        .collect()
 }
 
 /// Returns the database's address with its warnings, unless there is no valid URL.

@@ -15,6 +15,7 @@ const MAX_EVENT_AGE: Millis = Millis::from_secs(60);
 
 /// Returns the event for an entry, or `None` if the entry is not worth a message.
 pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis) -> Option<Event> {
+    // An old entry means that the replica is catching up, and must not post it.
     if now.since(entry.time_ms) > genesis.parameters.window.times(3).plus(MAX_EVENT_AGE) {
         return None;
     }
@@ -38,9 +39,12 @@ pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis
         }
         _ => return None,
     };
+
     let policy = entry.policies.first().map_or_else(String::new, |policy| format!(" Policy: {policy}."));
     let why = entry.why.as_ref().map_or_else(String::new, |why| format!(" Why: {why}."));
+    // Only the text of a plan's entry is not preceded by its author.
     let who = if entry.kind == HistoryKind::Plan { String::new() } else { format!("{} ", entry.who) };
+    // The policy may have been removed since, and the event is then about its target.
     let subject = match entry.policies.first().filter(|name| genesis.policy(name).is_some()) {
         Some(policy) => Subject::Policy(policy.clone()),
         None => Subject::Target(entry.targets.first().cloned().unwrap_or_default()),

@@ -205,7 +205,7 @@ pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> Stri
 /// range is too wide for a decision.
 #[must_use]
 pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&str>) -> String {
-    // A recommendation has a second number only while a bottleneck limits it.
+    // A capacity finding is compared with a limit only while a bottleneck sets one. Otherwise `against` is 0.
     let against = against.filter(|value| symptom != Symptom::Capacity.as_str() || *value != "0");
     let mut details = format_observation(observed, against);
     if symptom == Symptom::Disputed.as_str() {

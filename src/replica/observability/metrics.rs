@@ -51,6 +51,7 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     );
 }
 
+/// Serves the metrics, and records that a monitoring system scrapes them and so could raise alerts.
 async fn serve_metrics(
     State((registry, problems)): State<(Arc<Registry>, SharedProblems)>,
     headers: axum::http::HeaderMap,

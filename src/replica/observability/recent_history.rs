@@ -38,32 +38,38 @@ impl RecentHistory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a block with its entries. `state` is the state after that block.
+    /// Adds a block's entries, evicts the oldest beyond the size limit, and updates the requests of pending
+    /// policy changes. `state` is the state after that block.
     pub(crate) fn add_block(&self, folded: &FoldedBlock, entries: &[HistoryEntry], state: &ReplicatedState) {
-        let mut kept = self.lock();
+        let mut contents = self.lock();
         let height = folded.block.height();
-        if height <= kept.height {
+        // Blocks are replayed when the tasks restart, and this history outlives the tasks.
+        if height <= contents.height {
             return;
         }
-        if height != kept.height.next() {
-            kept.complete_since = state.now().unwrap_or_default();
+        // Blocks were skipped, so the history is complete only from here on.
+        if height != contents.height.next() {
+            contents.complete_since = state.now().unwrap_or_default();
         }
-        kept.height = height;
-        kept.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
-        kept.entries.extend(entries.iter().cloned().map(Box::new));
-        while kept.bytes > MAX_BYTES
-            && let Some(oldest) = kept.entries.pop_front()
+        contents.height = height;
+        contents.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
+        contents.entries.extend(entries.iter().cloned().map(Box::new));
+        while contents.bytes > MAX_BYTES
+            && let Some(oldest) = contents.entries.pop_front()
         {
-            kept.bytes -= estimate_bytes(&oldest);
-            kept.complete_since = kept.complete_since.max(oldest.time_ms);
+            contents.bytes -= estimate_bytes(&oldest);
+            contents.complete_since = contents.complete_since.max(oldest.time_ms);
         }
+
+        // Only an operator's request can add or end a pending signature.
         let pending =
             || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
         for change in &folded.changes {
             let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
-            kept.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
+            contents.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
             if let Some(signature) = pending().find(|signature| signature.request == request.digest()) {
-                kept.changes
+                contents
+                    .changes
                     .insert(signature.policies, Arc::new(PendingChange::from_envelope(request.envelope())));
             }
         }

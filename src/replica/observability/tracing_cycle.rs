@@ -68,8 +68,10 @@ impl CycleTimes {
         }
     }
 
+    /// Starts tracking the stages of a closed window's cycle.
     fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
-        // If one command closes several windows, only the newest one gets a decision.
+        // If one command closes several windows, only the newest gets a decision. So emit the previous
+        // cycle's `observe` stage now, if it still waits for one.
         if let Some((cycle, earlier)) = self.closed.iter_mut().next_back() {
             self.tracer.record_under_root(self.cluster, *cycle, Vec::from_iter(earlier.observe.take()));
         }
@@ -82,17 +84,19 @@ impl CycleTimes {
         }
     }
 
+    /// Builds the `observe` stage, which ends when consensus closes the window. It has child stages only if
+    /// this replica reported the window.
     fn observe_stage(&self, closed: &MergedWindow, now: UnixMillis) -> CycleStage {
-        let observed = self.reported.get(&closed.window).copied();
-        let began = observed.map_or(closed.window.end_time(self.window), |observed| observed.from);
+        let own_report = self.reported.get(&closed.window).copied();
+        let start = own_report.map_or(closed.window.end_time(self.window), |own_report| own_report.from);
         let confirmed = closed.finality == Finality::Confirmed;
-        let mut stage = CycleStage::new("observe", system_time(began), system_time(now))
+        let mut stage = CycleStage::new("observe", system_time(start), system_time(now))
             .with_attribute("quorate.cycle", saturating_i64(closed.cycle.number()))
             .with_attribute("quorate.window", saturating_i64(closed.window.index()))
             .with_attribute("quorate.reports", saturating_i64(closed.reporters.len() as u64))
             .with_attribute("quorate.series", saturating_i64(closed.series.len() as u64))
             .with_attribute("quorate.confirmed", confirmed);
-        if let Some(ReportTimes { from, close, sent }) = observed {
+        if let Some(ReportTimes { from, close, sent }) = own_report {
             stage = stage
                 .with_child(CycleStage::new("window", system_time(from), system_time(close)))
                 .with_child(CycleStage::new("report", system_time(close), system_time(sent)))
@@ -101,6 +105,7 @@ impl CycleTimes {
         stage
     }
 
+    /// Records the time of a cycle's decision, and emits its `observe` and `decide` stages.
     pub(crate) fn record_decision(&mut self, decided: &CycleResult, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
@@ -115,6 +120,8 @@ impl CycleTimes {
         self.tracer.record_under_root(self.cluster, decided.cycle, stages);
     }
 
+    /// Emits a plan's `certify` stage, which starts at its cycle's decision. Does nothing for a cycle that is
+    /// no longer tracked.
     pub(crate) fn record_certification(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
         if !self.tracer.is_enabled() {
             return;
@@ -131,6 +138,7 @@ impl CycleTimes {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 
+    /// Emits a plan's `log` stage. It starts at the last earlier stage that this replica has seen.
     fn record_plan_logged(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
         if !self.tracer.is_enabled() {
             return;

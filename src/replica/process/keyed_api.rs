@@ -58,33 +58,35 @@ pub(crate) async fn serve(
     listener: ApiListener,
     key: SecretKey,
     routes: Router,
-    mut newest: watch::Receiver<Option<KeyedApi>>,
+    mut epoch_api: watch::Receiver<Option<KeyedApi>>,
     mut stop: watch::Receiver<bool>,
 ) {
     let binding = |keyed: &Option<KeyedApi>| keyed.as_ref().map(|api| (api.addresses.clone(), api.cluster));
     loop {
-        let current = binding(&newest.borrow());
-        let roles = newest.clone();
+        let current = binding(&epoch_api.borrow());
+        let current_api = epoch_api.clone();
         let (close, closing) = watch::channel(false);
+        // Without an address in the root there is nothing to serve, and only the wait below runs.
         let serving = async {
             let Some((addresses, cluster)) = &current else { return };
             let Some(socket) = bind(addresses, closing.clone()).await else { return };
-            let look_up = move |key: &PublicKey, is_for_telemetry| match &*roles.borrow() {
+            let look_up = move |key: &PublicKey, is_for_telemetry| match &*current_api.borrow() {
                 Some(KeyedApi { api, status, .. }) => look_up(api, status, key, is_for_telemetry),
                 None => Err(KeyDenial::Unknown),
             };
             listener.for_keys(&key).serve(socket, routes.clone(), *cluster, look_up, closing).await;
         };
-        let has_moved = async {
+        // Closes the server at shutdown or when the address changes, and returns true for a new address.
+        let wait_for_move = async {
             let has_moved = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => false,
-                moved = newest.wait_for(|keyed| binding(keyed) != current) => moved.is_ok(),
+                moved = epoch_api.wait_for(|keyed| binding(keyed) != current) => moved.is_ok(),
             };
             close.send_replace(true);
             has_moved
         };
-        let ((), has_moved) = tokio::join!(serving, has_moved);
+        let ((), has_moved) = tokio::join!(serving, wait_for_move);
         if !has_moved {
             return;
         }
@@ -97,6 +99,7 @@ async fn bind(addresses: &[SocketAddr], mut stop: watch::Receiver<bool>) -> Opti
     loop {
         match TcpListener::bind(addresses).await {
             Ok(socket) => return Some(socket),
+            // Log only the first failure.
             Err(error) if !std::mem::replace(&mut is_reported, true) => tracing::error!(
                 target: LOG_TARGET,
                 "cannot listen on {}, so clients with keys cannot reach this replica: {error}; free the port, \
@@ -115,10 +118,12 @@ async fn bind(addresses: &[SocketAddr], mut stop: watch::Receiver<bool>) -> Opti
 fn listen_addresses(published: &str) -> Vec<SocketAddr> {
     let (host, port) = published.rsplit_once(':').unwrap_or_default();
     let hosts: Vec<IpAddr> = match published.parse().map(|address: SocketAddr| address.ip()) {
+        // A loopback address must not fall back to all interfaces, which would expose the API.
         Ok(ip) if ip.is_loopback() => vec![ip],
         Ok(ip @ IpAddr::V4(_)) => vec![ip, Ipv4Addr::UNSPECIFIED.into()],
         Ok(ip @ IpAddr::V6(_)) => vec![ip, Ipv6Addr::UNSPECIFIED.into()],
         Err(_) if host.eq_ignore_ascii_case("localhost") => vec![Ipv4Addr::LOCALHOST.into()],
+        // A host name can resolve to either address family.
         Err(_) => vec![Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()],
     };
     hosts.into_iter().map(|ip| SocketAddr::new(ip, port.parse().unwrap_or_default())).collect()
@@ -131,12 +136,12 @@ fn look_up(
     key: &PublicKey,
     is_for_telemetry: bool,
 ) -> Result<KeyHolder, KeyDenial> {
-    let operations = api.operations.borrow().clone();
+    let operator_state = api.operations.borrow().clone();
     let in_force = api.in_force.borrow().clone();
     let operators = &api.members.operators;
     let id = key.id();
-    let raw = Digest::from_bytes(key.to_bytes());
-    if operations.suspended_keys().contains(&id) {
+    let key_bytes = Digest::from_bytes(key.to_bytes());
+    if operator_state.suspended_keys().contains(&id) {
         return Err(operators
             .find_by_key(id)
             .map_or(KeyDenial::Unknown, |operator| KeyDenial::Suspended(operator.name.clone())));
@@ -147,17 +152,19 @@ fn look_up(
     if in_force.genesis.governance.proposer_by_key(id).is_some() {
         return Ok(KeyHolder::Proposer);
     }
-    let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw);
+    let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == key_bytes);
     // A key can be both an agent's and a relay's. On telemetry routes, it is the relay's.
     let acts_as_relay = is_for_telemetry && relay.is_some();
-    if !acts_as_relay && operations.all_bound_keys(&in_force.genesis).any(|bound| bound == key) {
+    if !acts_as_relay && operator_state.all_bound_keys(&in_force.genesis).any(|bound| bound == key) {
         return Ok(KeyHolder::Agent);
     }
     if let Some(relay) = relay {
         return Ok(KeyHolder::Relay { name: relay.name.clone(), sources: relay.sources.clone() });
     }
-    let is_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
-    let is_behind = status.borrow().not_ready.iter().any(|why| is_behind(why.reason));
+
+    // A replica that is behind may not have applied the block that adds the key.
+    let means_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
+    let is_behind = status.borrow().not_ready.iter().any(|why| means_behind(why.reason));
     Err(if is_behind { KeyDenial::NotYetKnown } else { KeyDenial::Unknown })
 }
 

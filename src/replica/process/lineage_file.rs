@@ -29,6 +29,7 @@ pub(crate) struct LineageFile {
 }
 
 impl LineageFile {
+    /// Restores the saved runs. If the file is missing or unreadable, it starts without any.
     pub(crate) fn read(data_dir: &Path) -> Self {
         let path = data_dir.join(LINEAGE_FILE_NAME);
         let restore = |bytes: Vec<u8>| {
@@ -50,16 +51,20 @@ impl LineageFile {
     /// Saves the lineage state now and then periodically. The caller must hold the journal's lock, which
     /// ensures that no other replica writes to this directory.
     pub(crate) async fn start_saving(&mut self) {
+        // An earlier epoch has already started the task.
         if self.saving.is_some() {
             return;
         }
         let lineage = self.lineage.clone();
         let path = self.path.clone();
         let (stop, mut stopped) = oneshot::channel();
-        let mut works = save(&lineage, &path, IngestStateAtSave::Running, true).await;
+        // The first save counts as following a success, so that its failure is logged.
+        let mut last_save_succeeded = true;
+        last_save_succeeded = save(&lineage, &path, IngestStateAtSave::Running, last_save_succeeded).await;
         let task = tokio::spawn(async move {
             while tokio::time::timeout(SAVE_INTERVAL, &mut stopped).await.is_err() {
-                works = save(&lineage, &path, IngestStateAtSave::Running, works).await;
+                last_save_succeeded =
+                    save(&lineage, &path, IngestStateAtSave::Running, last_save_succeeded).await;
             }
         });
         self.saving = Some((stop, task));
@@ -80,14 +85,14 @@ impl LineageFile {
 async fn save(
     lineage: &SharedLineageState,
     path: &Path,
-    saved: IngestStateAtSave,
-    worked_before: bool,
+    ingest_state: IngestStateAtSave,
+    last_save_succeeded: bool,
 ) -> bool {
     let lineage = lineage.clone();
     let path = path.to_owned();
     let write = move || {
-        let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));
-        if worked_before && let Err(error) = &written {
+        let written = lineage.save(ingest_state).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));
+        if last_save_succeeded && let Err(error) = &written {
             tracing::warn!(
                 target: LOG_TARGET,
                 path = %path.display(), %error, "cannot save the lineage events; after a restart, this replica would have no record of \

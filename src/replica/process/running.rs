@@ -162,6 +162,7 @@ impl CrossEpochState {
     /// parameters, such as the window length, have changed. The new monitor replays the telemetry log.
     async fn apply_genesis(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.start_saving().await;
+        // The task outlives epochs, so it is started only once.
         if self.saving.is_empty() {
             self.saving.spawn(self.origins.clone().save_on_change(config.data_dir.clone()));
         }
@@ -226,78 +227,87 @@ impl ReplicaTasks {
     pub(crate) async fn start(
         config: &ReplicaConfig,
         member: &mut Membership,
-        lasting: &mut CrossEpochState,
+        cross_epoch: &mut CrossEpochState,
         ended: Option<FinalState>,
     ) -> Result<Self, ReplicaError> {
         let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter_epoch(config, ended).await?;
-        remembered.previous_feed = lasting.feed.take().map(|feed| Arc::clone(&feed.borrow()));
+        remembered.previous_feed = cross_epoch.feed.take().map(|feed| Arc::clone(&feed.borrow()));
         let committee = Arc::clone(&cycle_config.committee);
         warn_if_interval_too_short(&cycle_config.genesis.parameters);
-        lasting.apply_genesis(&cycle_config.genesis, config).await;
+        cross_epoch.apply_genesis(&cycle_config.genesis, config).await;
         // Do this at once, because telemetry that a replaced monitor acknowledges is never reported.
-        let (injected_fault, troubled) = watch::channel(None);
-        let endpoint = reject_during_drill(lasting.ingest_endpoint.clone(), troubled.clone());
-        lasting.servers.serve_telemetry(endpoint, lasting.status.subscribe());
+        let (injected_fault, fault_receiver) = watch::channel(None);
+        let endpoint = reject_during_drill(cross_epoch.ingest_endpoint.clone(), fault_receiver.clone());
+        cross_epoch.servers.serve_telemetry(endpoint, cross_epoch.status.subscribe());
         // Check the database before signing anything: it may prove that the journal was lost or replaced by
         // an older copy.
         let signed = opened.signed_slot();
         let at_start = EpochProgress { height: opened.committed_height(), is_closed: opened.is_closed() };
         let database = connect_database(config, &cycle_config, member, signed, &mut remembered).await?;
         let peers_listener = server::listen(config.listen).await?;
-        let listener = lasting.servers.listen(config, member).await?;
+        let listener = cross_epoch.servers.listen(config, member).await?;
         let (links, inbox) = start_links(config, member, peers_listener)?;
-        let (ConsensusHandles { requests, events, status: consensus_status }, ends) = task::channels();
-        let consensus = spawn_on_dedicated_thread(task::run(opened, links.sender(), inbox, ends));
+        let (ConsensusHandles { requests, events, status: consensus_status }, consensus_channels) =
+            task::channels();
+        let consensus =
+            spawn_on_dedicated_thread(task::run(opened, links.sender(), inbox, consensus_channels));
 
-        lasting.status.send_replace(initial_status(config, member));
+        cross_epoch.status.send_replace(initial_status(config, member));
+
         let (stop, stopping) = watch::channel(false);
         let journal = requests.downgrade();
-        let follows = StoreTaskInputs {
+        let store_inputs = StoreTaskInputs {
             journal,
             consensus: consensus_status.clone(),
-            injected_fault: troubled,
+            injected_fault: fault_receiver,
             stop: stopping.clone(),
         };
-        let (store, store_task) = start_store(database, &cycle_config, remembered.height(), follows).unzip();
+        let (store, store_task) =
+            start_store(database, &cycle_config, remembered.height(), store_inputs).unzip();
+
         let me = cycle_config.me;
         let cycle = restore_cycle(cycle_config, &remembered)?;
         let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
         let feed = Feed::with_roots(member.epochs.roots().clone(), targets);
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
-        lasting.feed = Some(feed_receiver.clone());
+        cross_epoch.feed = Some(feed_receiver.clone());
         let closed = ClosedEpoch { consensus: consensus_status.clone(), ended: links.epoch_ending_channel() };
         let (published, agent_api, submissions) = StatePublisher::new(
             cycle.state(),
             member.key.clone(),
             feed_receiver,
             closed,
-            lasting.agents.clone(),
+            cross_epoch.agents.clone(),
         );
+
         let sources = metrics::MetricSources {
-            status: lasting.status.subscribe(),
+            status: cross_epoch.status.subscribe(),
             consensus: consensus_status.clone(),
-            monitor: Arc::clone(lasting.monitor.counters()),
+            monitor: Arc::clone(cross_epoch.monitor.counters()),
             entrance: listener.metrics(),
-            door: Arc::clone(&lasting.ingest_counters),
+            door: Arc::clone(&cross_epoch.ingest_counters),
             refused: published.refused_documents().clone(),
             journal: config.data_dir.clone(),
         };
         let dependencies = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
         let outside = ExternalState::new(
-            dependencies.chain(lasting.tracer.circuit_breaker()).chain(lasting.pager.circuit_breakers()),
+            dependencies
+                .chain(cross_epoch.tracer.circuit_breaker())
+                .chain(cross_epoch.pager.circuit_breakers()),
             &agent_api,
             &listener,
             &member.root,
         );
         let recovery_alarm = Arc::clone(&outside.recovery_alarm);
-        let keyed = KeyedApi::new(config, member, &agent_api, lasting.status.subscribe());
+
+        let keyed = KeyedApi::new(config, member, &agent_api, cross_epoch.status.subscribe());
         let owner = agent_api.members.operators.owner_of(me).unwrap_or_default().to_owned();
-        let mut router = epoch_routes(agent_api, &lasting.metrics, sources)
-            .layer(Extension(OwnPager { pager: lasting.pager.clone(), owner }));
+        let mut router = epoch_routes(agent_api, &cross_epoch.metrics, sources)
+            .layer(Extension(OwnPager { pager: cross_epoch.pager.clone(), owner }));
         let (on_call, questions) = OnCallSources::new(
-            lasting.recent.clone(),
-            lasting.lineage.lineage.clone(),
-            lasting.status.subscribe(),
+            cross_epoch.recent.clone(),
+            cross_epoch.lineage.lineage.clone(),
+            cross_epoch.status.subscribe(),
             config,
         );
         router = router.layer(Extension(on_call));
@@ -305,29 +315,29 @@ impl ReplicaTasks {
             router = router.layer(Extension(Arc::new(ArchiveReader::new(move || url.reveal_current()))));
         }
 
-        let surroundings = ControlContext {
+        let context = ControlContext {
             committee,
             me,
             requests,
             events,
             consensus: consensus_status.clone(),
             links: links.sender(),
-            monitor: lasting.monitor.clone(),
+            monitor: cross_epoch.monitor.clone(),
             submissions,
             questions,
-            recent: lasting.recent.clone(),
-            problems: lasting.problems.clone(),
+            recent: cross_epoch.recent.clone(),
+            problems: cross_epoch.problems.clone(),
             store,
             store_lag_max: config.database_lag_max_blocks.get(),
             feed: feed_sender,
             published,
-            status: lasting.status.clone(),
-            metrics: Arc::clone(&lasting.metrics),
-            tracer: lasting.tracer.clone(),
+            status: cross_epoch.status.clone(),
+            metrics: Arc::clone(&cross_epoch.metrics),
+            tracer: cross_epoch.tracer.clone(),
             outside,
             injected_fault,
             data_dir: config.data_dir.clone(),
-            event_sender: lasting.event_sender.clone(),
+            event_sender: cross_epoch.event_sender.clone(),
             stop: stopping,
         };
         let http = config.entrance.url(config.http);
@@ -335,12 +345,11 @@ impl ReplicaTasks {
         // take long, and the status should show that.
         let (restoring, restored) = remembered.previous_feed.is_some().then(oneshot::channel).unzip();
         remembered.restoring = restoring;
-        let control =
-            spawn_on_dedicated_thread(ControlTask::run(cycle, feed, surroundings, remembered, http));
+        let control = spawn_on_dedicated_thread(ControlTask::run(cycle, feed, context, remembered, http));
         if let Some(restored) = restored {
             let _ = restored.await;
         }
-        lasting.servers.start_epoch(router, keyed);
+        cross_epoch.servers.start_epoch(router, keyed);
         Ok(Self {
             stop,
             peer_epoch_ending: links.epoch_ending_channel().subscribe(),
@@ -360,7 +369,7 @@ impl ReplicaTasks {
 
     /// Waits until the epoch ends or a task exits. This method is cancel safe.
     pub(crate) async fn wait_for_exit(&mut self) -> ExitReason {
-        let first = tokio::select! {
+        let first_to_exit = tokio::select! {
             Ok(()) = self.peer_epoch_ending.changed() => {
                 return self.peer_epoch_ending.borrow_and_update().clone().map_or(ExitReason::Ended(None), ExitReason::PeerEnded);
             }
@@ -378,7 +387,7 @@ impl ReplicaTasks {
         // first. Prefer the control task's result.
         match tokio::time::timeout(TASK_EXIT_TIMEOUT, join_once(&mut self.control)).await {
             Ok(ended) => self.exit_reason(ended).await,
-            Err(_) => ExitReason::Failed(ReplicaError::TaskEnded(first)),
+            Err(_) => ExitReason::Failed(ReplicaError::TaskEnded(first_to_exit)),
         }
     }
 
@@ -407,6 +416,7 @@ impl ReplicaTasks {
         join_task(self.control).await;
         join_task(self.consensus).await;
         self.links.shutdown().await;
+        // A hung database must not delay the shutdown. The journal still has the blocks.
         if tokio::time::timeout(std::time::Duration::from_secs(5), join_task(self.store)).await.is_err() {
             tracing::warn!(
                 target: LOG_TARGET, "the database writer did not finish before shutdown; the remaining blocks will be \
@@ -505,11 +515,11 @@ fn start_store(
     database: Option<DatabaseSetup>,
     cycle: &CycleConfig,
     height: Height,
-    follows: StoreTaskInputs,
+    inputs: StoreTaskInputs,
 ) -> Option<(StoreChannels, JoinHandle<StoreTaskResult>)> {
-    let (store, first, former) = database?;
-    let (task, ends) = StoreTask::new(store, cycle.clone(), height, follows, former);
-    Some((ends, tokio::spawn(task.run(first))))
+    let (store, writer, previous_epoch) = database?;
+    let (task, channels) = StoreTask::new(store, cycle.clone(), height, inputs, previous_epoch);
+    Some((channels, tokio::spawn(task.run(writer))))
 }
 
 /// Logs a warning if the checkpoint interval is too short. A cluster created with such an interval keeps it
@@ -560,6 +570,7 @@ async fn connect_database(
     let Some(url) = config.database.clone() else { return Ok(None) };
     let cluster = cycle.committee.cluster();
     let epoch = cycle.committee.epoch();
+    // An epoch after the first has a start height, and a genesis block that its first block names as parent.
     let begins = cycle
         .committee
         .origin()
@@ -574,13 +585,13 @@ async fn connect_database(
         journal: member.epochs.journal_path(epoch),
         journal_at_start: JournalPosition { epoch, signed, height: remembered.height() },
     };
-    let mut first = connect_at_startup(&store).await?;
+    let mut connection = connect_at_startup(&store).await?;
     // After an epoch change, the previous feed already has these documents.
     if remembered.previous_feed.is_none()
-        && let Some(writer) = &mut first
+        && let Some(writer) = &mut connection
     {
         remembered.served = load_served_documents(writer, member.epochs.roots()).await;
     }
-    let former = member.epochs.previous_epoch(&member.genesis, &member.key)?;
-    Ok(Some((store, first, former)))
+    let previous_epoch = member.epochs.previous_epoch(&member.genesis, &member.key)?;
+    Ok(Some((store, connection, previous_epoch)))
 }

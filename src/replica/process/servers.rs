@@ -86,6 +86,7 @@ impl HttpServers {
     /// Closes the sockets, and gives the requests in flight a limited time to finish.
     pub(crate) async fn stop(&mut self) {
         self.stop.send_replace(true);
+        // Between two epochs, requests wait for routes. Give them routes that answer with the shutdown error.
         self.epoch_routes.send_modify(|routes| {
             routes.get_or_insert_with(|| Router::new().fallback(async || ApiError::Stopping));
         });

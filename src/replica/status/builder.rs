@@ -47,7 +47,7 @@ const STORE_LAG_HEIGHTS: u64 = 1_000;
 
 pub(crate) struct ReplicaStatusBuilder {
     snapshot: StatusSnapshot,
-    lines: TargetRowTracker,
+    rows: TargetRowTracker,
     /// Whether the findings or blocked policies have changed since the status was last published.
     analysis_changed: bool,
     parameters: Parameters,
@@ -67,7 +67,7 @@ impl ReplicaStatusBuilder {
     pub(crate) fn new(snapshot: StatusSnapshot, parameters: Parameters, key: KeyId) -> Self {
         Self {
             snapshot,
-            lines: TargetRowTracker::default(),
+            rows: TargetRowTracker::default(),
             analysis_changed: false,
             parameters,
             key,
@@ -104,26 +104,27 @@ impl ReplicaStatusBuilder {
         self.parameters = genesis.parameters;
     }
 
-    /// Updates the previously published status `shown` and returns whether it changed. Lists that grow with
-    /// the fleet are compared and copied only if they were modified.
-    pub(crate) fn publish_into(&mut self, shown: &mut StatusSnapshot) -> bool {
+    /// Updates the previously published status and returns whether it changed. Lists that grow with the fleet
+    /// are compared and copied only if they were modified.
+    pub(crate) fn publish_into(&mut self, published: &mut StatusSnapshot) -> bool {
         let own = &mut self.snapshot;
         // Move the large lists out of both statuses, so that comparing and copying the rest is cheap.
         let targets = take(&mut own.targets);
         let analysis = (take(&mut own.findings), take(&mut own.hindered));
-        let mut shown_targets = take(&mut shown.targets);
-        let mut shown_analysis = (take(&mut shown.findings), take(&mut shown.hindered));
+        let mut published_targets = take(&mut published.targets);
+        let mut published_analysis = (take(&mut published.findings), take(&mut published.hindered));
 
-        let mut differs = update_if_changed(shown, own);
-        differs |= self.lines.publish_into(&targets, &mut shown_targets);
+        let mut differs = update_if_changed(published, own);
+        differs |= self.rows.publish_into(&targets, &mut published_targets);
         if take(&mut self.analysis_changed) {
-            differs |= update_if_changed(&mut shown_analysis, &analysis);
+            differs |= update_if_changed(&mut published_analysis, &analysis);
         }
 
+        // Move the large lists back.
         own.targets = targets;
         (own.findings, own.hindered) = analysis;
-        shown.targets = shown_targets;
-        (shown.findings, shown.hindered) = shown_analysis;
+        published.targets = published_targets;
+        (published.findings, published.hindered) = published_analysis;
         differs
     }
 
@@ -134,7 +135,7 @@ impl ReplicaStatusBuilder {
 
     /// Rebuilds the status of plans and windows from a restored state.
     pub(crate) fn restore_from(&mut self, state: &ReplicatedState) {
-        self.lines.rebuild(&mut self.snapshot.targets, state);
+        self.rows.rebuild(&mut self.snapshot.targets, state);
         self.update_operations(state);
         self.snapshot.windows.closed = state.newest_closed_window();
         self.update_conduct(state);
@@ -170,6 +171,7 @@ impl ReplicaStatusBuilder {
         let suspended = state.operator_state().suspended_keys().iter();
         snapshot.suspended =
             suspended.filter_map(|key| Some(state.operators().find_by_key(*key)?.name.clone())).collect();
+
         snapshot.peers = links
             .peers
             .iter()
@@ -180,11 +182,13 @@ impl ReplicaStatusBuilder {
                     replica: link.peer.to_string(),
                     address: link.address.clone(),
                     connected: is_sending && is_receiving,
+                    // This is set only if exactly one of the two directions is up.
                     only_outbound: (is_sending != is_receiving).then_some(is_sending),
                     not_voting: consensus.not_voting.contains(&link.peer),
                 }
             })
             .collect();
+
         if let Some(store) = store {
             let lag_heights = consensus.height.number().saturating_sub(store.applied.number());
             let lag_max_heights = snapshot.store.lag_max_heights;
@@ -202,20 +206,21 @@ impl ReplicaStatusBuilder {
                 sweeps_failed: store.sweeps_failed,
             };
         }
+
         self.snapshot.windows.lag_ms =
             self.progress.window_lag(self.snapshot.windows.closed, now, &self.parameters);
         self.snapshot.not_ready = self.not_ready_reasons(consensus, blockers);
     }
 
-    /// Updates the status of external dependencies and agents.
+    /// Updates the status of dependencies, expiry dates, waiting proposals, the recovery alarm and agents.
     pub(crate) fn update_dependencies(
         &mut self,
-        outside: &ExternalState,
+        external: &ExternalState,
         state: &ReplicatedState,
         now: UnixMillis,
     ) {
-        self.snapshot.edges = outside.dependency_statuses();
-        self.snapshot.expires = outside.expiries();
+        self.snapshot.edges = external.dependency_statuses();
+        self.snapshot.expires = external.expiries();
         let zones = quorate_config::time_zones::time_zone_ends(&state.genesis().governance).into_iter();
         self.snapshot.expires.extend(zones.map(|(name, at_ms)| quorate_api::listener::Expiry {
             what: format!("time zone table {name}"),
@@ -226,8 +231,8 @@ impl ReplicaStatusBuilder {
             .iter()
             .filter(|proposal| proposal.state == quorate_knowledge::proposal::ProposalState::Waiting)
             .count();
-        self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
-        self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
+        self.snapshot.recovery_alarm = external.recovery_alarm.get().cloned();
+        self.rows.check_agents(&mut self.snapshot.targets, external, state, now);
     }
 
     /// Updates the fault tolerance margin, the drill report and, if newly measured, the health indicators.
@@ -240,6 +245,8 @@ impl ReplicaStatusBuilder {
     ) {
         let snapshot = &mut self.snapshot;
         let absent = snapshot.peers.iter().filter(|peer| !peer.connected || peer.not_voting);
+        // The margin counts the replicas that do not vote: absent peers, and this replica if it has stopped
+        // signing.
         let missing = absent
             .map(|peer| &peer.replica)
             .chain(blockers.is_silent.then_some(&snapshot.replica))
@@ -258,9 +265,11 @@ impl ReplicaStatusBuilder {
     /// Raises an alarm for each peer whose key is used by two processes.
     fn detect_shared_keys(&mut self, links: &LinksStatus, now: UnixMillis) {
         for link in &links.peers {
-            let seen = self.returned_process_counts.entry(link.peer).or_default();
-            if link.returned_processes > *seen {
-                *seen = link.returned_processes;
+            // A restarted peer never returns to its old process, so each new return means that two are
+            // running.
+            let known_returns = self.returned_process_counts.entry(link.peer).or_default();
+            if link.returned_processes > *known_returns {
+                *known_returns = link.returned_processes;
                 let detail = "two processes connect alternately with this peer's key: either the peer was started \
                      twice, or its key was stolen";
                 let by = link.peer.to_string();
@@ -269,9 +278,11 @@ impl ReplicaStatusBuilder {
         }
     }
 
+    /// Returns each reason for which this replica does not take full part, with an explanation for operators.
     fn not_ready_reasons(&self, consensus: &ConsensusStatus, blockers: BlockingConditions) -> Vec<NotReady> {
         let mut reasons = Vec::new();
         let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
+        // This replica counts towards the quorum too.
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
         if linked < self.snapshot.quorum {
             let detail = format!(
@@ -280,6 +291,8 @@ impl ReplicaStatusBuilder {
             );
             reason(NotReadyReason::NoQuorum, detail);
         }
+        // `forgotten` is a view that makes the replica stop signing. Closing an epoch sets it to a reserved
+        // value.
         if consensus.forgotten == Some(CLOSED_EPOCH_VIEW) {
             let detail =
                 "this replica has closed its epoch after the quorum was lost, and is waiting for the \
@@ -294,14 +307,14 @@ impl ReplicaStatusBuilder {
             reason(NotReadyReason::JournalRefused, detail);
         }
         if !consensus.key_in_use.is_empty() {
-            let tellers: Vec<_> = consensus.key_in_use.iter().map(ToString::to_string).collect();
+            let reporting_peers: Vec<_> = consensus.key_in_use.iter().map(ToString::to_string).collect();
             let detail = format!(
                 "another process has this replica's key {}: it connected to {} after this process did; \
                  nothing is signed until a restart. Stop the other process, and start this one with \
                  the data directory that signed last; if you do not run another process, the key was \
                  stolen and must be replaced",
                 self.key,
-                tellers.join(", ")
+                reporting_peers.join(", ")
             );
             reason(NotReadyReason::KeyInUse, detail);
         }
@@ -334,6 +347,8 @@ impl ReplicaStatusBuilder {
         reasons
     }
 
+    /// Describes what is wrong with the clock, if anything. `off_ms` is its offset from the other replicas'
+    /// clocks, if that is too large.
     fn describe_wrong_clock(&self, off_ms: Option<i64>) -> Option<String> {
         if let Some(step) = self.clock_step {
             return Some(format!(
@@ -356,11 +371,14 @@ impl ReplicaStatusBuilder {
             if let FoldChange::Found { finding, .. } = change {
                 let genesis = state.genesis();
                 let index = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
+                // The condition for shrinking a pool is the normal state, so it is not shown as a finding.
                 if !index.is_some_and(|index| only_shrinks(&genesis.policies[index])) {
                     self.add_finding(finding);
                 }
             } else if let FoldChange::WindowClosed(closed) = change {
                 self.record_closed_window(closed);
+                // The conditions of these policies hold in a healthy system, so their findings are hidden
+                // too.
                 let witnesses = state.genesis().goal_witnesses();
                 self.snapshot
                     .findings
@@ -368,6 +386,7 @@ impl ReplicaStatusBuilder {
                 self.visibility.record_window(closed, state.genesis());
             }
         }
+
         if folded.changes.iter().any(FoldChange::may_affect_conduct) {
             self.update_conduct(state);
         }
@@ -385,7 +404,7 @@ impl ReplicaStatusBuilder {
         if folded.changes.iter().any(affects_operations) {
             self.update_operations(state);
         }
-        self.lines.apply_changes(&mut self.snapshot.targets, &folded.changes, state);
+        self.rows.apply_changes(&mut self.snapshot.targets, &folded.changes, state);
     }
 
     /// Updates the policy status and the operators' request counters.

@@ -47,6 +47,7 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
+/// Serves the newest status with the current list of problems.
 async fn serve_status(
     State(status): State<watch::Receiver<StatusSnapshot>>,
     problems: Option<Extension<SharedProblems>>,
@@ -54,7 +55,8 @@ async fn serve_status(
     let mut status = status.borrow().clone();
     let shared = problems.unwrap_or_default();
     let problems = shared.current(&status);
-    // The control task sets the level, unless it hangs.
+    // The control task normally puts the service level in the status. If that task hangs, only the list of
+    // problems shows it.
     if service_level(&problems) > status.works {
         show_problems(&mut status, &problems);
     }

@@ -63,10 +63,11 @@ impl SharedProblems {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the newest list. Until there is one, the problems are taken from `status`.
+    /// Returns the newest list of problems. Until there is one, they are inferred from `status`.
     pub(crate) fn current(&self, status: &StatusSnapshot) -> Vec<Problem> {
         let newest = self.lock().list.clone();
         let Some((mut problems, published)) = newest else { return infer_problems(status) };
+        // The control task renews the list every second, so an old list means that the task hangs.
         if published.elapsed() > MAX_AGE {
             let mut hung =
                 Problem::new(ProblemKind::Stalled, Subject::Cluster, "the replica's control task hangs");

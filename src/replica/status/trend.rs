@@ -32,6 +32,7 @@ pub(crate) struct Trend {
 }
 
 impl Trend {
+    /// Adds a sample to the recent values and, unless the previous one is too close, to the history.
     pub(crate) fn add(&mut self, now: UnixMillis, value: i64) {
         self.newest.push_back(value);
         self.newest.drain(..self.newest.len().saturating_sub(RECENT_SAMPLE_COUNT));
@@ -40,6 +41,7 @@ impl Trend {
         if self.past.back().is_none_or(|(last, _)| now.since(*last) >= self.spacing) {
             self.past.push_back((now, value));
         }
+        // Halve a full history, and space future samples as widely as those that remain.
         if self.past.len() > MAX_HISTORY_SAMPLES {
             self.past = self.past.iter().copied().step_by(2).collect();
             let (oldest, _) = self.past[0];
@@ -64,31 +66,32 @@ impl Trend {
     /// Estimates when the value will reach `limit` at its current rate.
     ///
     /// The history is split into thirds. Returns `None` unless the median moved towards `limit` by at least
-    /// `least / 2` from each third to the next.
-    pub(crate) fn predict_crossing(&self, limit: i64, least: i64) -> Option<UnixMillis> {
+    /// `min_change / 2` from each third to the next.
+    pub(crate) fn predict_crossing(&self, limit: i64, min_change: i64) -> Option<UnixMillis> {
         if self.past.len() < MIN_SAMPLES_FOR_SLOPE {
             return None;
         }
         let part_length = self.past.len() / 3;
-        let middle_of = |part: usize| {
+        let time_and_median = |part: usize| {
             let start = part * part_length;
             let (time, _) = self.past[start + part_length / 2];
             let values = self.past.range(start..start + part_length).map(|(_, value)| *value);
             Some((time, i128::from(median(values)?)))
         };
-        let (began, first) = middle_of(0)?;
-        let (_, second) = middle_of(1)?;
-        let (ended, third) = middle_of(2)?;
+        let (first_time, first) = time_and_median(0)?;
+        let (_, second) = time_and_median(1)?;
+        let (third_time, third) = time_and_median(2)?;
         let distance = i128::from(limit) - third;
         // A step is positive if it leads towards the limit.
         let first_step = (second - first) * distance.signum();
         let second_step = (third - second) * distance.signum();
         // A single jump, such as a copied file, is not a trend.
-        if 2 * first_step.min(second_step) < i128::from(least.max(1)) {
+        if 2 * first_step.min(second_step) < i128::from(min_change.max(1)) {
             return None;
         }
-        let takes = distance.abs() * i128::from(ended.since(began).as_millis()) / (first_step + second_step);
-        Some(ended.plus(Millis::new(u64::try_from(takes).ok()?)))
+        let millis_to_limit = distance.abs() * i128::from(third_time.since(first_time).as_millis())
+            / (first_step + second_step);
+        Some(third_time.plus(Millis::new(u64::try_from(millis_to_limit).ok()?)))
     }
 }
 

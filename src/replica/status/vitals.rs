@@ -64,13 +64,16 @@ impl HealthTrends {
     }
 }
 
+/// Returns one window's value of each health measurement, with the peer that it concerns. Times are in
+/// microseconds. `before` is the consensus status at the previous measurement.
 fn collect_samples(
     measured: &HealthMeasurementInputs<'_>,
     before: &ConsensusStatus,
 ) -> Vec<(VitalKind, Option<ReplicaIndex>, i64)> {
     let HealthMeasurementInputs { consensus, links, commit_time, disk_free_bytes, .. } = measured;
-    let mean = |took: Duration, times: u64| i64::try_from(took.as_micros().checked_div(times.into())?).ok();
-    let flushes = mean(
+    let mean_micros =
+        |took: Duration, times: u64| i64::try_from(took.as_micros().checked_div(times.into())?).ok();
+    let flush_time = mean_micros(
         consensus.sync_time.saturating_sub(before.sync_time),
         consensus.syncs.saturating_sub(before.syncs),
     );
@@ -85,27 +88,36 @@ fn collect_samples(
         (
             VitalKind::CommitTime,
             None,
-            commit_time.and_then(|took| mean(Duration::from_millis(took.as_millis()), 1)),
+            commit_time.and_then(|took| mean_micros(Duration::from_millis(took.as_millis()), 1)),
         ),
-        (VitalKind::FlushTime, None, flushes),
+        (VitalKind::FlushTime, None, flush_time),
+        // Convert how far the others are ahead, in milliseconds, into how far this clock is ahead.
         (VitalKind::ClockOffset, None, offset.map(|ahead| ahead.saturating_mul(-1_000))),
         (VitalKind::DiskRoom, None, disk_free_bytes.and_then(|capacity| i64::try_from(capacity).ok())),
     ];
     for link in &links.peers {
-        let rise = |counter| {
+        let increase = |counter| {
             consensus.observed.get(link.peer, counter).saturating_sub(before.observed.get(link.peer, counter))
         };
-        let votes = rise(ConductCounter::VotesAwaited).saturating_sub(rise(ConductCounter::VotesWithheld));
+        // A vote that never arrived has no delay, so it is left out of the mean.
+        let votes =
+            increase(ConductCounter::VotesAwaited).saturating_sub(increase(ConductCounter::VotesWithheld));
         samples.push((
             VitalKind::VoteDelay,
             Some(link.peer),
-            mean(Duration::from_millis(rise(ConductCounter::VoteDelayMs)), votes),
+            mean_micros(Duration::from_millis(increase(ConductCounter::VoteDelayMs)), votes),
         ));
-        samples.push((VitalKind::RoundTrip, Some(link.peer), link.round_trip.and_then(|took| mean(took, 1))));
+        samples.push((
+            VitalKind::RoundTrip,
+            Some(link.peer),
+            link.round_trip.and_then(|took| mean_micros(took, 1)),
+        ));
     }
     samples.into_iter().filter_map(|(kind, peer, value)| Some((kind, peer, value?))).collect()
 }
 
+/// Returns a warning if a latency has risen well above its baseline, or if the clock or the disk will soon
+/// reach its limit.
 fn warning_for_trend(
     kind: VitalKind,
     peer: Option<ReplicaIndex>,
@@ -113,12 +125,14 @@ fn warning_for_trend(
     tolerance: Millis,
     now: UnixMillis,
 ) -> Option<String> {
-    let soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
+    let day_if_soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
     let slower = |what: String| {
-        let now = trend.recent_median()?;
+        let current = trend.recent_median()?;
         let usual = trend.baseline()?;
-        let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(MIN_SLOWDOWN_MICROS);
-        is_slower.then(|| format!("{what} {} ms, usually {} ms", now / 1_000, usual / 1_000))
+        // Require both a relative and an absolute rise, because small latencies are noisy.
+        let is_slower =
+            current > usual.saturating_mul(2) && current > usual.saturating_add(MIN_SLOWDOWN_MICROS);
+        is_slower.then(|| format!("{what} {} ms, usually {} ms", current / 1_000, usual / 1_000))
     };
     let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
     match kind {
@@ -127,6 +141,8 @@ fn warning_for_trend(
         VitalKind::VoteDelay => slower(format!("{peer} has slowed down: its votes are behind by")),
         VitalKind::FlushTime => slower("the journal's disk has slowed down: a flush takes".to_owned()),
         VitalKind::ClockOffset => {
+            // The limit is the tolerance in microseconds, on the side to which the clock is off. It is 0 if
+            // the clock is exact.
             let limit =
                 i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.recent_median()?.signum();
             if limit == 0 {
@@ -137,12 +153,12 @@ fn warning_for_trend(
                 "the clock drifts: it is {} ms off, and at this rate the replica will stop sending \
                      reports on {}",
                 trend.recent_median()? / 1_000,
-                soon(at)?
+                day_if_soon(at)?
             ))
         }
         VitalKind::DiskRoom => Some(format!(
             "the journal's disk will be full on {}",
-            soon(trend.predict_crossing(0, MIN_DISK_GROWTH_BYTES)?)?
+            day_if_soon(trend.predict_crossing(0, MIN_DISK_GROWTH_BYTES)?)?
         )),
     }
 }

@@ -98,18 +98,19 @@ impl JournalReplayer {
     ) -> Result<(Self, Option<StoreCheckpoint>), FollowError> {
         let mut cycle = Cycle::new(config.clone()).expect("the control loop started with the same genesis");
         cycle.use_for_storing();
-        let base = journal
+        let checkpoint_record = journal
             .send_request(|answer| ConsensusRequest::ReadBase { for_height: stored, answer })
             .await??;
         let mut height = Height::ZERO;
-        let mut missing = None;
-        if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
+        let mut skip_to = None;
+        if let Some(CheckpointRecord { checkpoint, snapshot }) = checkpoint_record {
             height = checkpoint.height();
             let bytes = snapshot.to_bytes();
+            // Free the snapshot before it is decoded, because a state can be large.
             drop(snapshot);
             cycle.install(&bytes).map_err(|error| FollowError::State(height, error))?;
             let state = cycle.state();
-            missing = (height > stored).then(|| StoreCheckpoint {
+            skip_to = (height > stored).then(|| StoreCheckpoint {
                 height,
                 block: checkpoint.checkpoint().block,
                 state: checkpoint.checkpoint().state.root(),
@@ -117,11 +118,12 @@ impl JournalReplayer {
                 plans: state.newest_plans().cloned().collect(),
             });
         }
+
         let read = journal.read_blocks_above(height).await?;
         let folded = BlockSequence::with_base_height(height.max(stored));
         Ok((
             Self { recorder: new_recorder(&cycle), cycle, journal: journal.clone(), read, height, folded },
-            missing,
+            skip_to,
         ))
     }
 
@@ -131,7 +133,7 @@ impl JournalReplayer {
         &mut self,
         stored: Height,
         through: Height,
-        most: usize,
+        max_blocks: usize,
     ) -> Result<Option<Vec<Arc<PendingBlock>>>, FollowError> {
         self.folded.drop_through(stored);
         while self.height < through && !self.folded.fills_a_transaction() {
@@ -146,13 +148,14 @@ impl JournalReplayer {
             if folded.height() > stored {
                 self.folded.push(folded);
             } else if folded.height() == stored {
+                // The reasons recorded so far were not stored, so the next block must record all of them.
                 self.recorder.repeat_all_reasons();
             }
         }
-        Ok(self.folded.batch_after(stored, most))
+        Ok(self.folded.batch_after(stored, max_blocks))
     }
 
-    /// Folds the next committed block. Returns `None` if there is none.
+    /// Folds the next committed block, and records its history. Returns `None` if there is no such block.
     async fn replay_next_block(&mut self) -> Result<Option<PendingBlock>, FollowError> {
         if self.read.is_empty() {
             self.read = self.journal.read_blocks_above(self.height).await?;

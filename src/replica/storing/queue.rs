@@ -51,6 +51,7 @@ pub(super) struct PendingBlock {
 }
 
 impl PendingBlock {
+    /// Prepares a block for the queue, and estimates its memory use and its number of database rows.
     pub(super) fn new(folded: FoldedBlock, record: BlockRecord) -> Self {
         let FoldedBlock { block, changes, bundles } = folded;
         let windows = || changes.iter().filter_map(as_closed_window);
@@ -65,6 +66,7 @@ impl PendingBlock {
             + windows().map(estimate_window_bytes).sum::<usize>()
             + changes.iter().map(estimate_head_bytes).sum::<usize>()
             + bundles.iter().map(|bundle| bundle.len()).sum::<usize>();
+        // One row is the block's header.
         let rows = 1 + changes.len() + bundles.len() + windows().map(count_window_rows).sum::<usize>();
         let header = BlockHeader {
             height: block.height(),
@@ -154,16 +156,16 @@ impl BlockSequence {
         }
     }
 
-    /// Returns the blocks above `stored` for one transaction, at most `most` of them (STORE-5). Returns
+    /// Returns the blocks above `stored` for one transaction, at most `max_blocks` of them (STORE-5). Returns
     /// `None` if the first of them is missing.
     ///
     /// The block at `stored` is included if it is still present, so that the database can compare it with its
     /// own copy.
-    pub(super) fn batch_after(&self, stored: Height, most: usize) -> Option<Vec<Arc<PendingBlock>>> {
+    pub(super) fn batch_after(&self, stored: Height, max_blocks: usize) -> Option<Vec<Arc<PendingBlock>>> {
         if stored < self.below {
             return None;
         }
-        let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(most);
+        let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(max_blocks);
         let mut batch = Vec::new();
         let mut rows = 0;
         let mut bytes = 0;

@@ -41,11 +41,11 @@ pub(crate) struct PreviousEpoch {
 pub(super) struct BlockSource {
     queue: BlockQueueReceiver,
     /// The previous epoch, or `None` once its journal has failed to provide a block.
-    former: Option<PreviousEpoch>,
-    reads_former: bool,
+    previous_epoch: Option<PreviousEpoch>,
+    reads_previous_epoch: bool,
     journal: JournalHandle,
     config: CycleConfig,
-    follower: Option<JournalReplayer>,
+    replayer: Option<JournalReplayer>,
     /// The maximum number of blocks in the next transaction (STORE-6).
     max_blocks: usize,
 }
@@ -55,15 +55,15 @@ impl BlockSource {
         queue: BlockQueueReceiver,
         journal: mpsc::WeakSender<ConsensusRequest>,
         config: CycleConfig,
-        former: Option<PreviousEpoch>,
+        previous_epoch: Option<PreviousEpoch>,
     ) -> Self {
         Self {
             queue,
-            former,
+            previous_epoch,
             journal: JournalHandle(journal),
             config,
-            reads_former: false,
-            follower: None,
+            reads_previous_epoch: false,
+            replayer: None,
             max_blocks: usize::MAX,
         }
     }
@@ -72,7 +72,7 @@ impl BlockSource {
     pub(super) async fn next(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         // STORE-7: the previous epoch's remaining blocks come first, from its own journal.
         self.select_journal(stored);
-        if self.reads_former {
+        if self.reads_previous_epoch {
             match self.catch_up(stored).await {
                 Ok(NextBatch::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
@@ -80,12 +80,13 @@ impl BlockSource {
                     target: LOG_TARGET, %error, "cannot store the remaining blocks of the previous epoch"
                 ),
             }
-            self.former = None;
+            // That journal has no more blocks or has failed, so continue with the current epoch.
+            self.previous_epoch = None;
             self.select_journal(stored);
         }
         // STORE-2: the queue has the next block, unless the store has fallen behind it.
         if let Some(blocks) = self.queue.batch_after(stored, self.max_blocks) {
-            if self.follower.take().is_some() {
+            if self.replayer.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %stored, "the database has caught up with the committed blocks");
             }
             self.queue.set_capacity(MAX_QUEUE_BYTES);
@@ -98,24 +99,25 @@ impl BlockSource {
 
     /// Chooses the journal that has the next block. A restore can take the database back into the previous epoch.
     fn select_journal(&mut self, stored: Height) {
-        let reads_former = self.former.as_ref().is_some_and(|former| stored < former.last);
-        if self.reads_former != reads_former {
-            self.reads_former = reads_former;
-            self.follower = None;
+        let reads_previous_epoch =
+            self.previous_epoch.as_ref().is_some_and(|previous_epoch| stored < previous_epoch.last);
+        if self.reads_previous_epoch != reads_previous_epoch {
+            self.reads_previous_epoch = reads_previous_epoch;
+            self.replayer = None;
         }
     }
 
     /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
     async fn catch_up(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
-        let most = self.max_blocks;
-        let (config, journal, through) = match &self.former {
-            Some(PreviousEpoch { config, last, journal }) if self.reads_former => {
+        let max_blocks = self.max_blocks;
+        let (config, journal, through) = match &self.previous_epoch {
+            Some(PreviousEpoch { config, last, journal }) if self.reads_previous_epoch => {
                 (config, JournalHandle(journal.downgrade()), *last)
             }
             Some(_) | None => (&self.config, self.journal.clone(), self.queue.base_height()),
         };
-        if let Some(follower) = &mut self.follower {
-            match follower.batch_after(stored, through, most).await {
+        if let Some(replayer) = &mut self.replayer {
+            match replayer.batch_after(stored, through, max_blocks).await {
                 Ok(Some(blocks)) => return Ok(NextBatch::Blocks(blocks)),
                 // Restart the replay: Postgres holds fewer blocks than before, or the journal was pruned.
                 Ok(None) | Err(FollowError::Pruned) => {}
@@ -123,15 +125,16 @@ impl BlockSource {
             }
         }
         // Free the old replay's state before building another.
-        self.follower = None;
+        self.replayer = None;
         tracing::info!(target: LOG_TARGET, %stored, "the database is behind; storing the missing blocks from the journal");
-        let (follower, missing) = JournalReplayer::start(config, &journal, stored).await?;
-        let follower = self.follower.insert(follower);
-        match missing {
-            Some(base) => Ok(NextBatch::Missing(base)),
-            None => {
-                Ok(NextBatch::Blocks(follower.batch_after(stored, through, most).await?.unwrap_or_default()))
-            }
+        let (replayer, skip_to) = JournalReplayer::start(config, &journal, stored).await?;
+        let replayer = self.replayer.insert(replayer);
+        // If the journal no longer has the next block, the database must first skip to a checkpoint.
+        match skip_to {
+            Some(checkpoint) => Ok(NextBatch::Missing(checkpoint)),
+            None => Ok(NextBatch::Blocks(
+                replayer.batch_after(stored, through, max_blocks).await?.unwrap_or_default(),
+            )),
         }
     }
 

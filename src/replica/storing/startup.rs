@@ -91,7 +91,8 @@ pub enum StoreStartError {
 }
 
 impl StoreConfig {
-    pub(super) async fn connect(&self, found: ExpectedContents) -> Result<StoreWriter, ConnectError> {
+    /// Connects with the current URL, which is read again because its password may have been rotated.
+    pub(super) async fn connect(&self, expected: ExpectedContents) -> Result<StoreWriter, ConnectError> {
         let url = self.url.read_again().unwrap_or_else(|error| {
             tracing::warn!(
                 target: LOG_TARGET, %error, "cannot use database_url_file; connecting with the URL that it had at startup"
@@ -99,7 +100,7 @@ impl StoreConfig {
             self.url.reveal().to_owned()
         });
         let name = format!("quorate {} {}", self.identity.replica, *PROCESS);
-        let writer = StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await?;
+        let writer = StoreWriter::connect_expiring(&url, self.identity, self.window, &name, expected).await?;
         HAS_HELD_LOCK.store(true, Ordering::Relaxed);
         // The URL and its files may have changed since the start.
         log_new_warnings(DatabaseAddress::parse(&url)?);
@@ -115,6 +116,9 @@ impl StoreConfig {
         if !self.journal_at_start.is_older_than(recorded) {
             return Ok(());
         }
+
+        // The error shows the heights that prove the loss. Within one view those are the signed heights, and
+        // otherwise the committed ones.
         let (height, journal_height) =
             if signed.view == self.journal_at_start.signed.view && signed > self.journal_at_start.signed {
                 (signed.height, self.journal_at_start.signed.height)
@@ -157,21 +161,24 @@ pub(crate) async fn connect_at_startup(config: &StoreConfig) -> Result<Option<St
     tokio::time::timeout(STARTUP_CONNECT_TIMEOUT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
 
+/// Connects, and waits a short time if another session holds the database's lock. Returns `None` for failures
+/// that the store task can retry later.
 async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     loop {
         let error = match config.connect(ExpectedContents::Anything).await {
             Ok(writer) => return config.check_journal(&writer).map(|()| Some(writer)),
             Err(error) => error,
         };
-        // After an epoch change, the server may still have a session whose connection has broken.
+        // After an epoch change, this process's own broken session may still hold the lock. That is not
+        // fatal.
         if matches!(&error, ConnectError::InUse { holder } if holder.contains(&*PROCESS))
-            && watch.elapsed() >= OWN_LOCK_TIMEOUT
+            && stopwatch.elapsed() >= OWN_LOCK_TIMEOUT
         {
             return Ok(None);
         }
         match error.failure_kind() {
-            StoreFailureKind::InUse if watch.elapsed() < DATABASE_LOCK_TIMEOUT => {
+            StoreFailureKind::InUse if stopwatch.elapsed() < DATABASE_LOCK_TIMEOUT => {
                 tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
             }
             // `InUse` is fatal, because two processes with the same key would equivocate regardless of the

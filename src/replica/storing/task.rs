@@ -93,7 +93,7 @@ pub(crate) struct StoreTask {
     breaker: SharedCircuitBreaker,
     source: BlockSource,
     /// The stored height that was last reported to the journal, which keeps the blocks above it.
-    kept_above: Height,
+    last_notified_height: Height,
     interval: u64,
     heads: mpsc::Receiver<Box<Certified<Head>>>,
     consensus: watch::Receiver<ConsensusStatus>,
@@ -102,7 +102,7 @@ pub(crate) struct StoreTask {
     stop: watch::Receiver<bool>,
     /// Whether the journal has been compared with the database to check that the journal is not an outdated
     /// copy.
-    is_checked: bool,
+    is_journal_checked: bool,
     /// The hour of agreed time in which the last retention sweep ran.
     last_sweep_hour: Option<u64>,
     /// The size of the certified heads stored since old heads were last deleted, or `None` if old heads must
@@ -134,40 +134,42 @@ impl StoreTask {
         config: StoreConfig,
         cycle: CycleConfig,
         height: Height,
-        follows: StoreTaskInputs,
-        former: Option<PreviousEpoch>,
+        inputs: StoreTaskInputs,
+        previous_epoch: Option<PreviousEpoch>,
     ) -> (Self, StoreChannels) {
-        let StoreTaskInputs { journal, consensus, injected_fault, stop } = follows;
+        let StoreTaskInputs { journal, consensus, injected_fault, stop } = inputs;
         let (queue, queued) = BlockQueueSender::new();
         let (head_sender, heads) = mpsc::channel(HEAD_QUEUE_CAPACITY);
-        let (progress, seen) = watch::channel(StoreProgress::new(config.outage.stored_height(height)));
+        let (progress, progress_receiver) =
+            watch::channel(StoreProgress::new(config.outage.stored_height(height)));
         let interval = cycle.genesis.parameters.checkpoint_interval;
         let breaker = SharedCircuitBreaker::new("database", RECONNECT_BACKOFF);
         let task = Self {
             budget: StorageBudget::new(cycle.genesis.rules, config.max_gb),
             config,
             breaker: breaker.clone(),
-            source: BlockSource::new(queued, journal, cycle, former),
-            kept_above: Height::ZERO,
+            source: BlockSource::new(queued, journal, cycle, previous_epoch),
+            last_notified_height: Height::ZERO,
             interval,
             heads,
             consensus,
             progress,
             injected_fault,
             stop,
-            is_checked: false,
+            is_journal_checked: false,
             last_sweep_hour: None,
             new_head_bytes: None,
             expects_tables: height > Height::ZERO,
             emptied: None,
         };
-        (task, StoreChannels { queue, heads: head_sender, progress: seen, breaker })
+        (task, StoreChannels { queue, heads: head_sender, progress: progress_receiver, breaker })
     }
 
-    /// Stores committed blocks until the replica stops. `first` is an already open connection, if any.
+    /// Stores committed blocks until the replica stops, and reconnects after each failure. `first` is a
+    /// connection that startup has opened and checked against the journal, if any.
     pub(crate) async fn run(mut self, mut first: Option<StoreWriter>) -> Result<(), StoreStartError> {
         let mut stop = self.stop.clone();
-        self.is_checked = first.is_some();
+        self.is_journal_checked = first.is_some();
         // Prevent journal pruning until the database has reported its height.
         self.source.retain_blocks_above(Height::ZERO).await;
         loop {
@@ -180,7 +182,8 @@ impl StoreTask {
                 (Ok(()), Some(writer)) => Ok(writer),
                 (Ok(()), None) => tokio::select! {
                     connected = self.connect() => match connected {
-                        // This process has held the lock, so the other has replaced it, and must be the only one to vote.
+                        // The lock has passed to another process of this replica. Exit, so that only that
+                        // process votes.
                         Err(error) if is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
                         connected => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
                     },
@@ -189,9 +192,9 @@ impl StoreTask {
             };
             let failure = match connected {
                 Ok(mut writer) => {
-                    if !self.is_checked {
+                    if !self.is_journal_checked {
                         self.config.check_journal(&writer)?;
-                        self.is_checked = true;
+                        self.is_journal_checked = true;
                     }
                     match self.run_write_loop(&mut writer, &mut attempt).await {
                         Ok(()) | Err(DisconnectReason::Stopped) => {
@@ -207,12 +210,15 @@ impl StoreTask {
             // a new attempt.
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
                 let longest = Duration::from_millis(RECONNECT_BACKOFF.longest.as_millis());
+                // A failure that needs an operator gets the longest backoff at once.
                 attempt.record_failure(&failure.message, (!failure.kind.is_transient()).then_some(longest));
             }
             self.report_failure(failure);
         }
     }
 
+    /// Connects to the database. If it has unexpectedly become empty, this fails for a grace period, so that
+    /// an operator can restore a backup before new tables are created.
     async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
         if !self.expects_tables || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
             return self.config.connect(ExpectedContents::Anything).await;
@@ -236,10 +242,12 @@ impl StoreTask {
         Ok(())
     }
 
+    /// Shows a failure in the status, and logs it if it is of a new kind.
     fn report_failure(&mut self, failure: ConnectionFailure) {
         let ConnectionFailure { kind, message } = failure;
         self.source.record_failure();
         let before = self.progress.borrow().clone();
+        // At the start of an outage, save the stored height, so that a restart does not reset the lag.
         if before.failure.is_none() {
             self.config.outage.begin(before.applied);
         }
@@ -265,10 +273,11 @@ impl StoreTask {
         let mut stop = self.stop.clone();
         writer.set_budget(self.budget);
         self.publish_progress(writer);
-        self.notify_journal(writer, true).await;
+        // The stored height may have changed while there was no connection, for example by a restore.
+        self.notify_journal(writer.applied_height().height).await;
         let leftovers = writer.drop_detached_partitions().await;
         self.record_sweep(leftovers)?;
-        let mut is_verified = false;
+        let mut has_succeeded = false;
         while !*stop.borrow() {
             self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
@@ -276,39 +285,41 @@ impl StoreTask {
             }
             let blocks = match self.next_batch(writer).await? {
                 NextBatch::Blocks(blocks) => blocks,
-                NextBatch::Missing(base) => {
-                    self.skip_to_checkpoint(writer, &base).await?;
+                NextBatch::Missing(checkpoint) => {
+                    self.skip_to_checkpoint(writer, &checkpoint).await?;
                     continue;
                 }
             };
             if !blocks.is_empty() {
                 self.store_blocks(writer, &blocks).await?;
-                is_verified = true;
+                has_succeeded = true;
                 self.mark_healthy(attempt);
-                self.notify_journal(writer, false).await;
+                self.notify_journal_once_per_checkpoint(writer).await;
                 self.rotate_daily_tables(writer).await?;
                 continue;
             }
             // A connection counts as healthy only after an operation has succeeded on it.
-            if !is_verified {
+            if !has_succeeded {
                 writer
                     .ping()
                     .await
                     .map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
-                is_verified = true;
+                has_succeeded = true;
                 self.mark_healthy(attempt);
             }
             tokio::select! {
                 () = self.source.wait_for_block() => {}
                 Some(head) = self.heads.recv() => self.store_head(writer, &head).await?,
-                () = sleep(PING_INTERVAL) => is_verified = false,
+                // The server ends an idle session, so make the next iteration ping it.
+                () = sleep(PING_INTERVAL) => has_succeeded = false,
                 () = wait_for_stop(&mut stop) => return Ok(()),
             }
         }
         Ok(())
     }
 
-    /// Keeps the session, and so the lock, while a long replay of the journal finds the next blocks.
+    /// Waits for the next blocks to store. A replay of the journal can take long, so this pings the database
+    /// meanwhile to keep the session and its lock.
     async fn next_batch(&mut self, writer: &mut StoreWriter) -> Result<NextBatch, DisconnectReason> {
         let mut next = pin!(self.source.next(writer.applied_height().height));
         loop {
@@ -327,12 +338,12 @@ impl StoreTask {
     async fn skip_to_checkpoint(
         &self,
         writer: &mut StoreWriter,
-        base: &StoreCheckpoint,
+        checkpoint: &StoreCheckpoint,
     ) -> Result<(), ConnectionFailure> {
-        let gap = LogGap { first: writer.applied_height().height.next(), last: base.height };
+        let gap = LogGap { first: writer.applied_height().height.next(), last: checkpoint.height };
         let signed = self.record_signed_position(writer);
-        let begun = writer.skip_to_checkpoint(base, signed).await;
-        begun.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
+        let skipped = writer.skip_to_checkpoint(checkpoint, signed).await;
+        skipped.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         tracing::warn!(
             target: LOG_TARGET,
             first = %gap.first, last = %gap.last, "skipped blocks that are no longer in the journal; they will be missing from the database"
@@ -341,6 +352,7 @@ impl StoreTask {
         Ok(())
     }
 
+    /// Stores blocks in one transaction, and publishes the progress.
     async fn store_blocks(
         &mut self,
         writer: &mut StoreWriter,
@@ -352,6 +364,7 @@ impl StoreTask {
         let applied = writer.apply_with_records(&blocks, &records, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied_height().height);
+        // From now on, an empty database means that someone has emptied it.
         self.expects_tables = true;
         self.emptied = None;
         // Record every successful transaction, so that failures can be compared with successes.
@@ -381,29 +394,36 @@ impl StoreTask {
         });
     }
 
-    /// Sends the stored height to the journal once per checkpoint interval, or immediately if `at_once` is
-    /// set. More frequent updates would not allow more pruning.
-    async fn notify_journal(&mut self, writer: &StoreWriter, at_once: bool) {
+    /// Sends the stored height to the journal once per checkpoint interval. More frequent updates would not
+    /// allow more pruning.
+    async fn notify_journal_once_per_checkpoint(&mut self, writer: &StoreWriter) {
         let stored = writer.applied_height().height;
-        let passed = |height: Height| height.number() / self.interval;
-        if at_once || passed(stored) > passed(self.kept_above) {
-            self.kept_above = stored;
-            self.source.retain_blocks_above(stored).await;
+        let checkpoints_passed = |height: Height| height.number() / self.interval;
+        if checkpoints_passed(stored) > checkpoints_passed(self.last_notified_height) {
+            self.notify_journal(stored).await;
         }
     }
 
+    /// Sends the stored height to the journal, which keeps the blocks above it.
+    async fn notify_journal(&mut self, stored: Height) {
+        self.last_notified_height = stored;
+        self.source.retain_blocks_above(stored).await;
+    }
+
+    /// Records that the connection works, in the circuit breaker and in the status, and ends any outage.
     fn mark_healthy(&self, attempt: &mut Option<InFlightAttempt>) {
         if let Some(attempt) = attempt.take() {
             attempt.record_success();
         }
         let has_recovered = self.progress.send_if_modified(|progress| {
-            let recovers = progress.state != StoreState::Storing;
-            if recovers && progress.failure.is_some() {
+            let is_change = progress.state != StoreState::Storing;
+            // The first connection after startup is not a recovery, so it is not logged.
+            if is_change && progress.failure.is_some() {
                 tracing::info!(target: LOG_TARGET, applied = %progress.applied, "storing blocks has resumed");
             }
             progress.state = StoreState::Storing;
             progress.failure = None;
-            recovers
+            is_change
         });
         if has_recovered {
             self.config.outage.end();
@@ -415,16 +435,20 @@ impl StoreTask {
     async fn rotate_daily_tables(&mut self, writer: &mut StoreWriter) -> Result<(), ConnectionFailure> {
         let now = writer.applied_height().agreed_time;
         let hour = now.as_millis() / SWEEP_INTERVAL.as_millis();
+        // The agreed time is zero until a block has set it.
         if now == UnixMillis::ZERO || self.last_sweep_hour == Some(hour) {
             return Ok(());
         }
         // Mark this hour as done first, so a failed sweep is retried in an hour and does not delay blocks
         // until then.
         self.last_sweep_hour = Some(hour);
-        // Without a size limit, there are too many heads to scan them more often.
+        // Start counting the bytes of new heads, to delete old ones between these sweeps. Without a size
+        // limit, there are too many heads to scan them that often.
         self.new_head_bytes = self.budget.most_bytes.map(|_| 0);
         let swept = writer.sweep(self.config.keep_days, now).await;
-        if self.record_sweep(swept)? {
+        let has_more = self.record_sweep(swept)?;
+        if has_more {
+            // Continue after the next transaction instead of in an hour.
             self.last_sweep_hour = None;
         }
         Ok(())
@@ -439,10 +463,12 @@ impl StoreTask {
         record_head(writer, head).await?;
         self.new_head_bytes =
             self.new_head_bytes.map(|bytes| bytes + head.envelope().unverified_body().len());
-        // The count stays `None` if the sweep fails, so that it does not delay blocks again within the hour.
+        // `new_head_bytes` stays `None` if the sweep fails, so that no further sweep delays blocks within the
+        // hour.
         if self.new_head_bytes.take_if(|bytes| *bytes >= HEAD_SWEEP_BYTES).is_some() {
             let swept = writer.sweep_heads(self.config.keep_days, writer.applied_height().agreed_time).await;
             if let Ok(SweepOutcome { has_more, .. }) = swept {
+                // If old heads remain, start at the threshold, so that the next head triggers another sweep.
                 self.new_head_bytes = Some(if has_more { HEAD_SWEEP_BYTES } else { 0 });
             }
             self.record_sweep(swept)?;
@@ -460,6 +486,7 @@ impl StoreTask {
                 }
                 Ok(has_more)
             }
+            // The connection still works after a refused statement, such as one that timed out on a lock.
             Err(error @ ApplyError::Statement(_))
                 if error.failure_kind() != StoreFailureKind::Unreachable =>
             {
@@ -474,6 +501,7 @@ impl StoreTask {
     }
 }
 
+/// Stores a certified head. It fails only if the database does, and not if just this head is rejected.
 async fn record_head(writer: &mut StoreWriter, head: &Certified<Head>) -> Result<(), ConnectionFailure> {
     let Err(error) = writer.record_certified_head(head).await else { return Ok(()) };
     match error.failure_kind() {

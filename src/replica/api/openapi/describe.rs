@@ -48,6 +48,7 @@ impl OpenApiBuilder {
         self.operation("post", path, summary)
     }
 
+    /// Adds an operation with the token scopes that its path requires, and returns a builder for the rest.
     fn operation(&mut self, method: &str, path: &str, summary: &str) -> OperationBuilder<'_> {
         let scopes = required_scopes(path);
         let security: Vec<Value> = scopes.iter().map(|scope| json!({"token": [scope.as_str()]})).collect();
@@ -55,6 +56,7 @@ impl OpenApiBuilder {
         assert_eq!(methods.get(method), None, "{method} {path} is described twice");
         methods[method] = json!({"summary": summary, "security": security, "responses": {}});
         let mut operation = OperationBuilder { schemas: &mut self.schemas, value: &mut methods[method] };
+        // A path without scopes is public, so it returns no authentication errors.
         if !scopes.is_empty() {
             operation = operation.error_responses(&AUTH_ERRORS);
         }
@@ -101,19 +103,20 @@ impl OperationBuilder<'_> {
         self
     }
 
+    /// Adds a query parameter for each field of `T`.
     pub(crate) fn query_parameters<T: JsonSchema>(mut self) -> Self {
         let mut settings = schema_settings(Contract::Deserialize);
         settings.inline_subschemas = true;
         let schema = settings.into_generator().into_root_schema_for::<T>().to_value();
         let required = schema["required"].as_array().cloned().unwrap_or_default();
-        for (name, member) in schema["properties"].as_object().expect("parameters have names") {
-            let mut member = member.clone();
-            // An optional parameter can be omitted but is never null.
-            if let Some([kind, _]) = member["type"].as_array().map(Vec::as_slice) {
-                member["type"] = kind.clone();
+        for (name, field) in schema["properties"].as_object().expect("parameters have names") {
+            let mut field = field.clone();
+            // An `Option` has the type `[kind, "null"]`. A parameter can be omitted but is never null.
+            if let Some([kind, _]) = field["type"].as_array().map(Vec::as_slice) {
+                field["type"] = kind.clone();
             }
             let is_required = required.contains(&json!(name));
-            self = self.add_parameter("query", name, is_required, member);
+            self = self.add_parameter("query", name, is_required, field);
         }
         self
     }
@@ -124,10 +127,10 @@ impl OperationBuilder<'_> {
         self.add_parameter("path", name, true, schema)
     }
 
-    fn add_parameter(self, place: &str, name: &str, required: bool, mut schema: Value) -> Self {
-        let what = schema.as_object_mut().and_then(|schema| schema.remove("description"));
-        let parameter =
-            json!({"in": place, "name": name, "required": required, "description": what, "schema": schema});
+    /// Adds a parameter, and moves the description from its schema to the parameter itself.
+    fn add_parameter(self, location: &str, name: &str, required: bool, mut schema: Value) -> Self {
+        let text = schema.as_object_mut().and_then(|schema| schema.remove("description"));
+        let parameter = json!({"in": location, "name": name, "required": required, "description": text, "schema": schema});
         if let Some(parameters) = self.value["parameters"].as_array_mut() {
             parameters.push(parameter);
         } else {

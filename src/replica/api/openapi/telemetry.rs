@@ -27,6 +27,7 @@ const fn metrics_errors(full: u16) -> [(u16, &'static str); 5] {
     ]
 }
 
+/// Describes all ingest endpoints.
 pub(super) fn describe(document: &mut OpenApiBuilder) {
     let metrics = document
         .post("/v1/metrics", "Post metrics as OTLP")
@@ -35,6 +36,7 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
     {
+        // An alias is a longer path that contains this one.
         let others = TRACE_AND_LOG_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
         let others: Vec<&str> = others.collect();
         describe_otlp(
@@ -85,8 +87,9 @@ fn describe_path_aliases(paths: &[&str]) -> String {
 }
 
 /// Describes an OTLP endpoint. It accepts protobuf and JSON, and responds in the encoding of the request.
-fn describe_otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &str)]) {
-    let both = |schema: Value| json!({"application/x-protobuf": {}, "application/json": {"schema": schema}});
+fn describe_otlp(operation: OperationBuilder<'_>, success_description: &str, errors: &[(u16, &str)]) {
+    let in_both_encodings =
+        |schema: Value| json!({"application/x-protobuf": {}, "application/json": {"schema": schema}});
     let object = json!({"type": "object"});
     let partial = json!({"type": "object", "properties": {"partialSuccess": {
         "type": "object",
@@ -97,18 +100,22 @@ fn describe_otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &st
         "properties": {"code": {"type": "integer"}, "message": {"type": "string"}},
         "required": ["code", "message"],
     });
-    let operation = operation.request_body(&both(object)).add_response(200, taken, both(partial));
-    add_error_responses(operation, more, both(status));
+    let operation = operation.request_body(&in_both_encodings(object)).add_response(
+        200,
+        success_description,
+        in_both_encodings(partial),
+    );
+    add_error_responses(operation, errors, in_both_encodings(status));
 }
 
 fn describe_samples(mut operation: OperationBuilder<'_>) {
-    let whole = json!({"type": ["integer", "string"], "description": "Milliseconds since 1970"});
+    let timestamp = json!({"type": ["integer", "string"], "description": "Milliseconds since 1970"});
     let sample = json!({
         "type": "object",
         "properties": {
             "name": {"type": "string"},
-            "at_ms": whole,
-            "start_ms": whole,
+            "at_ms": timestamp,
+            "start_ms": timestamp,
             "value": {"type": ["number", "string"], "description": "A value sent as a decimal string is parsed exactly, up to 9 decimal places"},
             "kind": {"enum": ["gauge", "counter", "increase"]},
             "attributes": {"type": "object", "additionalProperties": {"type": ["string", "boolean", "integer"]}},
@@ -152,6 +159,7 @@ fn ingest_counts_content() -> Value {
     }}})
 }
 
+/// Describes an OpenLineage endpoint. Its response is that of the other ingest endpoints, with more fields.
 fn describe_lineage(operation: OperationBuilder<'_>) {
     let body =
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
@@ -163,9 +171,9 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
              that long and delay the workflow task that it runs in",
     );
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
-    let mut taken = ingest_counts_content();
+    let mut accepted = ingest_counts_content();
     let count = json!({"type": "integer", "minimum": 0});
-    let fields = &mut taken["application/json"]["schema"]["properties"];
+    let fields = &mut accepted["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
     fields["lost"] = json!({"type": "string", "description": "The data sets whose hazards cannot be determined because events were lost. A response from a \
          relay also lists losses from earlier requests."});
@@ -173,7 +181,7 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});
     add_error_responses(
-        operation.request_body(&body).add_response(200, "Accepted", taken),
+        operation.request_body(&body).add_response(200, "Accepted", accepted),
         &[malformed, slow, large, foreign, full],
         error,
     );

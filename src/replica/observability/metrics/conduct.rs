@@ -36,6 +36,8 @@ fn encode_unlabelled_gauge(
     ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
 }
 
+/// Encodes the fault tolerance margin, the health measurements and, if the rules track it, the replicas'
+/// conduct.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> fmt::Result {
     if let Some(margin) = &status.margin {
         encode_unlabelled_gauge(
@@ -51,7 +53,8 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
             margin.liars,
         )?;
     }
-    let vitals = |value: fn(&Vital) -> Option<i64>| {
+
+    let vital_samples = |value: fn(&Vital) -> Option<i64>| {
         status.vitals.iter().filter_map(move |vital| {
             let peer = vital.peer.map(|peer| peer.to_string()).unwrap_or_default();
             Some((vec![("kind", <&str>::from(vital.kind).to_owned()), ("replica", peer)], value(vital)?))
@@ -59,13 +62,13 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     };
     let help = "Median of a health measurement over the last six windows: bytes for `disk_room`, otherwise \
          microseconds";
-    encode_gauge_family(encoder, "vital", help, vitals(|vital| Some(vital.now)))?;
+    encode_gauge_family(encoder, "vital", help, vital_samples(|vital| Some(vital.now)))?;
     encode_gauge_family(
         encoder,
         "vital_usual",
         "Baseline of a health measurement: the median of the older half of its history, which covers \
              up to two days",
-        vitals(|vital| vital.usual),
+        vital_samples(|vital| vital.usual),
     )?;
     let help = "1 while a health measurement shows a slowdown, or predicts a full disk or excessive clock drift \
          within 14 days";
@@ -73,11 +76,13 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
         encoder,
         "vital_warning",
         help,
-        vitals(|vital| Some(vital.warning.is_some().into())),
+        vital_samples(|vital| Some(vital.warning.is_some().into())),
     )?;
     status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed_conduct(encoder, conduct))
 }
 
+/// Encodes what the committee has agreed on: each replica's standing, misbehaviour and sanctions, the broken
+/// links, the threat level and whether a drill runs.
 fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview) -> fmt::Result {
     let replicas =
         || conduct.replicas.iter().map(|summary| (("replica", summary.replica.to_string()), summary));
@@ -130,6 +135,6 @@ fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductO
         "The cluster-wide threat level: 0 low, 1 medium, 2 high, 3 critical",
         conduct.threat.level as i64,
     )?;
-    let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
-    encode_unlabelled_gauge(encoder, "drill", "1 while a fault drill runs", runs.into())
+    let is_drill_running = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
+    encode_unlabelled_gauge(encoder, "drill", "1 while a fault drill runs", is_drill_running.into())
 }

@@ -124,7 +124,8 @@ impl Metrics {
         }
     }
 
-    /// Counts the findings of a cycle for each of `policies`, which do nothing else.
+    /// Sets a gauge for each of `policies`, which have no action: 1 if its name is in `found`, and otherwise
+    /// 0.
     ///
     /// The instances of a template share one series, so the number of series does not grow with the targets. A
     /// policy without a finding has the value 0, so that an alert can take the median over the replicas.
@@ -139,6 +140,8 @@ impl Metrics {
             let template = name.split_once('@').map_or(name.as_str(), |(template, _)| template);
             *counts.entry(template).or_default() += i64::from(found.contains(name.as_str()));
         }
+
+        // Remove the series of policies that no longer exist.
         let mut names = self.policies_without_action.lock().unwrap_or_else(PoisonError::into_inner);
         for policy in names.drain(..).filter(|policy| !counts.contains_key(policy.as_str())) {
             self.findings_without_action.remove(&PolicyLabel { policy });

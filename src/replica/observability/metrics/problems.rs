@@ -27,6 +27,8 @@ pub(super) struct ProblemMetrics {
 }
 
 impl Collector for ProblemMetrics {
+    /// Encodes the committee's size, and counts the watcher's incidents and the problems by kind, subject and
+    /// severity.
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let (problems, replicas, quorum) = {
             let status = self.status.borrow();
@@ -49,6 +51,7 @@ impl Collector for ProblemMetrics {
                 MetricType::Gauge,
             )?)?;
         }
+
         let incidents = self.problems.incidents();
         let mut counts = BTreeMap::<[&str; 3], u64>::new();
         for incident in &incidents {
@@ -56,23 +59,26 @@ impl Collector for ProblemMetrics {
             let severity = if incident.is_page { Severity::Page } else { Severity::Warning };
             *counts.entry([kind, &incident.name, severity.into()]).or_default() += 1;
         }
+
         let mut named_instances = 0;
         for problem in &problems {
             let name = problem.subject.name();
-            // Each of these is an incident of its own, which an alert that already fires for the template would hide.
-            let is_named = problem.kind == ProblemKind::Symptom
+            // A template's instances normally share a series. An independent symptom gets its own, up to a
+            // limit, because an alert that already fires for the template would hide it.
+            let has_own_series = problem.kind == ProblemKind::Symptom
                 && problem.caused_by.is_none()
                 && named_instances < MAX_NAMED_INSTANCES;
-            if is_named {
+            if has_own_series {
                 named_instances += 1;
             }
-            let is_counted_for_template = !is_named && matches!(problem.subject, Subject::Policy(_));
+            let is_counted_for_template = !has_own_series && matches!(problem.subject, Subject::Policy(_));
             let subject = match split_instance_name(name) {
                 Some((template, _)) if is_counted_for_template => template,
                 Some(_) | None => name,
             };
             *counts.entry([problem.kind.as_str(), subject, problem.severity.into()]).or_default() += 1;
         }
+
         let help = "1 for each problem that this replica lists; for a template, the number of its instances that have it";
         let mut family = encoder.encode_descriptor("problem", help, None, MetricType::Gauge)?;
         for ([kind, subject, severity], count) in counts {

@@ -55,9 +55,16 @@ impl MetricSources {
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)
         };
         counter("journal_syncs", "Syncs of the journal", consensus.syncs)?;
-        let took = ConstCounter::new(consensus.sync_time.as_secs_f64());
+
+        // This counter is a float and the next has labels, so `counter` cannot encode them.
+        let sync_seconds = ConstCounter::new(consensus.sync_time.as_secs_f64());
         let help = "Total seconds spent syncing the journal";
-        took.encode(encoder.encode_descriptor("journal_sync_seconds", help, None, MetricType::Counter)?)?;
+        sync_seconds.encode(encoder.encode_descriptor(
+            "journal_sync_seconds",
+            help,
+            None,
+            MetricType::Counter,
+        )?)?;
         let help = "Bytes of messages sent to a replica in this epoch, without pings and TLS overhead";
         let mut sent = encoder.encode_descriptor("link_sent_bytes", help, None, MetricType::Counter)?;
         for (peer, bytes) in &consensus.sent_bytes {
@@ -111,7 +118,8 @@ impl MetricSources {
         self.encode_rejections(encoder, &consensus)
     }
 
-    /// Encodes the counters of refused documents, consensus messages and data points.
+    /// Encodes the counters of refused documents, consensus messages and data points, and then the per-source
+    /// metrics.
     fn encode_rejections(
         &self,
         encoder: &mut DescriptorEncoder<'_>,
@@ -220,7 +228,7 @@ impl MetricSources {
             "Height of the newest certified checkpoint that matches this replica's state",
             checkpoint,
         )?;
-        let (here, chunks) =
+        let (received_chunks, chunks) =
             status.transfer.as_ref().map_or((0, 0), |transfer| (transfer.here, transfer.chunks));
         gauge(
             "transfer_chunks",
@@ -230,10 +238,10 @@ impl MetricSources {
         gauge(
             "transfer_chunks_here",
             "Chunks received so far in the current state transfer",
-            u64::from(here),
+            u64::from(received_chunks),
         )?;
-        let missing = status.store.gap.map_or(0, |gap| gap.last.number());
-        gauge("store_gap_height", "The newest height that is permanently missing from Postgres", missing)?;
+        let gap_height = status.store.gap.map_or(0, |gap| gap.last.number());
+        gauge("store_gap_height", "The newest height that is permanently missing from Postgres", gap_height)?;
         gauge("cycle", "The newest control cycle", status.cycle.number())?;
         gauge(
             "agreed_time_milliseconds",

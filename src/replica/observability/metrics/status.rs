@@ -24,6 +24,7 @@ pub(super) fn encode_store_state(
     Ok(())
 }
 
+/// Encodes whether each peer is connected and voting, and the alarms about each replica.
 pub(super) fn encode_peers(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
@@ -50,6 +51,7 @@ pub(super) fn encode_peers(
         let labels = [("replica", alarm.replica.as_str()), ("kind", alarm.kind.as_str())];
         ConstGauge::new(alarm.count).encode(alarms.encode_family(&labels)?)?;
     }
+    // The alarm for a refused recovery root is stored apart from the list of alarms.
     if status.recovery_alarm.is_some() {
         let labels = [("replica", status.replica.as_str()), ("kind", "recovery_refused")];
         ConstGauge::new(1_u64).encode(alarms.encode_family(&labels)?)?;
@@ -64,17 +66,17 @@ pub(super) fn encode_health(
     status: &StatusSnapshot,
 ) -> Result<(), std::fmt::Error> {
     let help = "1 for the replica's current health level";
-    let mut works = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
-    for word in ServiceLevel::ALL {
-        let labels = [("word", word.as_str())];
-        ConstGauge::new(u64::from(status.works == word)).encode(works.encode_family(&labels)?)?;
+    let mut levels = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
+    for level in ServiceLevel::ALL {
+        let labels = [("word", level.as_str())];
+        ConstGauge::new(u64::from(status.works == level)).encode(levels.encode_family(&labels)?)?;
     }
     let help = "1 for each reason for which the replica is not ready";
     let mut reasons = encoder.encode_descriptor("not_ready", help, None, MetricType::Gauge)?;
     for reason in NotReadyReason::ALL {
         let labels = [("reason", reason.as_str())];
-        let holds = status.not_ready.iter().any(|given| given.reason == reason);
-        ConstGauge::new(u64::from(holds)).encode(reasons.encode_family(&labels)?)?;
+        let applies = status.not_ready.iter().any(|given| given.reason == reason);
+        ConstGauge::new(u64::from(applies)).encode(reasons.encode_family(&labels)?)?;
     }
     encode_dependency_metrics(encoder, &status.edges)
 }

@@ -42,59 +42,63 @@ pub(super) struct TargetRowTracker {
 
 impl TargetRowTracker {
     /// Rebuilds all rows after the targets or policies may have changed.
-    pub(super) fn rebuild(&mut self, lines: &mut Vec<TargetStatus>, state: &ReplicatedState) {
+    pub(super) fn rebuild(&mut self, rows: &mut Vec<TargetStatus>, state: &ReplicatedState) {
         let genesis = state.genesis();
-        let agents = take(lines)
-            .into_iter()
-            .map(|line| (line.target, (line.agent_silent_since_ms, line.agent_asked_ms)));
+        // The agents' activity is not part of the replicated state, so it is carried over from the old rows.
+        let agents =
+            take(rows).into_iter().map(|row| (row.target, (row.agent_silent_since_ms, row.agent_asked_ms)));
         let agents: BTreeMap<TargetId, _> = agents.collect();
         *self = Self { first_missed: take(&mut self.first_missed), ..Self::default() };
         self.first_missed.retain(|target, _| genesis.target_index(target).is_some());
         for (index, target) in genesis.present_targets() {
             let (agent_silent_since_ms, agent_asked_ms) = agents.get(&target.id).copied().unwrap_or_default();
-            lines.push(TargetStatus {
+            rows.push(TargetStatus {
                 agent_silent_since_ms,
                 agent_asked_ms,
                 ..TargetStatus::new_without_plan(target)
             });
             self.target_indexes.push(index);
         }
-        let is_judged = |policy: &&Policy| {
+
+        // A row shows a track record for each policy whose plans are evaluated, even before its first plan.
+        let has_track_record = |policy: &&Policy| {
             let scales = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
             policy.is_evaluated_under(genesis.rules) || (scales && genesis.rules.learns_scaling())
         };
-        for policy in genesis.policies.iter().filter(is_judged) {
-            if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
-                lines[line]
+        for policy in genesis.policies.iter().filter(has_track_record) {
+            if let Some(row) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
+                rows[row]
                     .records
                     .push(RecordStatus::from_track_record(&policy.name, &TrackRecord::default()));
             }
         }
-        self.refresh_rows(0..lines.len(), lines, state);
+        self.refresh_rows(0..rows.len(), rows, state);
     }
 
+    /// Updates the rows that a block's changes can affect.
     pub(super) fn apply_changes(
         &mut self,
-        lines: &mut Vec<TargetStatus>,
+        rows: &mut Vec<TargetStatus>,
         changes: &[FoldChange],
         state: &ReplicatedState,
     ) {
-        let has = |is: fn(&FoldChange) -> bool| changes.iter().any(is);
-        if has(|change| matches!(change, FoldChange::PoliciesChanged(_))) {
-            return self.rebuild(lines, state);
+        let has_change = |matches_kind: fn(&FoldChange) -> bool| changes.iter().any(matches_kind);
+        if has_change(|change| matches!(change, FoldChange::PoliciesChanged(_))) {
+            return self.rebuild(rows, state);
         }
-        if has(|change| {
+        // A closed window or an operator's request can affect any target.
+        if has_change(|change| {
             matches!(change, FoldChange::WindowClosed(_) | FoldChange::OperatorRequestLogged { .. })
         }) {
-            return self.refresh_rows(0..self.target_indexes.len(), lines, state);
+            return self.refresh_rows(0..self.target_indexes.len(), rows, state);
         }
         let mut touched = Vec::new();
-        if has(|change| matches!(change, FoldChange::TimeMoved(_))) {
-            let waits = |line: &usize| {
-                lines[*line].awaits.is_some()
-                    || state.plan_without_receipt(self.target_indexes[*line]).is_some()
+        if has_change(|change| matches!(change, FoldChange::TimeMoved(_))) {
+            // The passing of time matters only to rows that wait for approvals or a receipt.
+            let is_waiting = |row: &usize| {
+                rows[*row].awaits.is_some() || state.plan_without_receipt(self.target_indexes[*row]).is_some()
             };
-            touched.extend((0..self.target_indexes.len()).filter(waits));
+            touched.extend((0..self.target_indexes.len()).filter(is_waiting));
         }
         for change in changes {
             if let FoldChange::PlanLogged(plan) = change {
@@ -105,50 +109,55 @@ impl TargetRowTracker {
                 touched.extend(self.row_of(target, state));
             }
         }
-        self.refresh_rows(touched, lines, state);
+        self.refresh_rows(touched, rows, state);
     }
 
     /// Checks whether the agents of the next batch of targets are still active.
     pub(super) fn check_agents(
         &mut self,
-        lines: &mut [TargetStatus],
-        outside: &ExternalState,
+        rows: &mut [TargetStatus],
+        external: &ExternalState,
         state: &ReplicatedState,
         now: UnixMillis,
     ) {
         let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
-        for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
-            let index = self.target_indexes[nth];
-            let asked = outside.agents.last_request_time(&line.target);
+        for (row_index, row) in (self.next..).zip(&mut rows[self.next..end]) {
+            let index = self.target_indexes[row_index];
+            let last_request = external.agents.last_request_time(&row.target);
             let has_receipts =
-                |controls: &TargetControls| line.agents.iter().any(|key| controls.receipt_counter(*key) > 0);
+                |controls: &TargetControls| row.agents.iter().any(|key| controls.receipt_counter(*key) > 0);
+            // This is the time from which an agent that was never seen counts as silent, or `None` if the
+            // target needs no agent. Under older rules, only past receipts show that a target has one.
             let expected_since = if state.genesis().rules.observes_targets() {
-                let is_expected = asked.is_none() && health::needs_agent(state, index);
-                is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
+                let is_expected = last_request.is_none() && health::needs_agent(state, index);
+                // A new target's agent needs time to start, so count from when it was first missed.
+                is_expected.then(|| *self.first_missed.entry(row.target.clone()).or_insert(now))
             } else {
                 // An operator who removes an agent permanently also stops its target, so stopped targets need
                 // no agent.
                 let controls = state.operator_state().target(index).filter(|controls| !controls.is_stopped());
-                controls.is_some_and(has_receipts).then_some(outside.started_at)
+                controls.is_some_and(has_receipts).then_some(external.started_at)
             };
-            let silent = outside.agents.silent_since(&line.target, expected_since, now);
-            if line.agent_silent_since_ms != silent || line.agent_asked_ms != asked {
-                line.agent_silent_since_ms = silent;
-                line.agent_asked_ms = asked;
-                self.dirty_rows.push(nth);
+            let silent = external.agents.silent_since(&row.target, expected_since, now);
+            if row.agent_silent_since_ms != silent || row.agent_asked_ms != last_request {
+                row.agent_silent_since_ms = silent;
+                row.agent_asked_ms = last_request;
+                self.dirty_rows.push(row_index);
             }
         }
+        // After the last row, start again with the first.
         self.next = if end == self.target_indexes.len() { 0 } else { end };
     }
 
     /// Copies the modified rows into `shown` and returns whether anything changed.
-    pub(super) fn publish_into(&mut self, lines: &[TargetStatus], shown: &mut Vec<TargetStatus>) -> bool {
-        let mut differs = shown.len() != lines.len();
+    pub(super) fn publish_into(&mut self, rows: &[TargetStatus], shown: &mut Vec<TargetStatus>) -> bool {
+        let mut differs = shown.len() != rows.len();
+        // Rows were added or removed, so their indexes are no longer comparable.
         if differs {
-            *shown = lines.to_vec();
+            *shown = rows.to_vec();
         }
-        for line in self.dirty_rows.drain(..) {
-            differs |= update_if_changed(&mut shown[line], &lines[line]);
+        for row in self.dirty_rows.drain(..) {
+            differs |= update_if_changed(&mut shown[row], &rows[row]);
         }
         differs
     }
@@ -159,50 +168,56 @@ impl TargetRowTracker {
 
     fn refresh_rows(
         &mut self,
-        which: impl IntoIterator<Item = usize>,
-        lines: &mut [TargetStatus],
+        row_indexes: impl IntoIterator<Item = usize>,
+        rows: &mut [TargetStatus],
         state: &ReplicatedState,
     ) {
-        for line in which {
-            fill_row(&mut lines[line], self.target_indexes[line], state);
-            self.dirty_rows.push(line);
+        for row in row_indexes {
+            fill_row(&mut rows[row], self.target_indexes[row], state);
+            self.dirty_rows.push(row);
         }
     }
 }
 
-fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
+/// Copies the state of the target at `index` in the genesis into its row.
+fn fill_row(row: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     let Some(controls) = state.operator_state().target(index) else { return };
-    line.mode = controls.mode();
+    row.mode = controls.mode();
     let describe = |(key, stop)| StopStatus::new(key, stop, controls.stop_details(key), state.operators());
-    line.stopped_by = controls.stops().map(describe).collect();
-    line.awaits = controls.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
-    line.agents = controls.bound_agent_keys().map(PublicKey::id).collect();
-    let is_awaited =
-        controls.is_plan_released() && line.awaits.is_none() && state.apply_obstacle(index).is_none();
-    let unreported = if is_awaited { state.plan_without_receipt(index) } else { None };
+    row.stopped_by = controls.stops().map(describe).collect();
+    row.awaits = controls.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
+    row.agents = controls.bound_agent_keys().map(PublicKey::id).collect();
+
+    // A missing receipt is shown only for a plan that agents may apply, and only after a timeout.
+    let is_receipt_due =
+        controls.is_plan_released() && row.awaits.is_none() && state.apply_obstacle(index).is_none();
+    let unreported = if is_receipt_due { state.plan_without_receipt(index) } else { None };
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
-    line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
-    if let Some(belief) = state.target_view(index) {
-        let restraints = belief.restraints;
-        line.state = belief.state;
-        line.unreadable_since_ms = belief.unreadable_since;
-        line.changed_by_hand_ms = restraints.changed_by_hand;
-        line.contested = restraints.has_too_many_undone_plans().then_some(restraints.resets);
-        line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
+    row.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
+
+    if let Some(view) = state.target_view(index) {
+        let restraints = view.restraints;
+        row.state = view.state;
+        row.unreadable_since_ms = view.unreadable_since;
+        row.changed_by_hand_ms = restraints.changed_by_hand;
+        // A target is contested if its plans keep being undone. The value is the number of those resets.
+        row.contested = restraints.has_too_many_undone_plans().then_some(restraints.resets);
+        row.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
     }
-    if let Some(known) = state.target(index) {
-        line.contradicted_since_ms = known.contradiction.map(|contradiction| contradiction.since);
-        line.seq = known.newest_seq;
-        line.plan = known.newest_plan;
-        for shown in &mut line.records {
-            let record = known.records.get(&shown.policy).copied().unwrap_or_default();
-            shown.better = record.better;
-            shown.worse = record.worse;
-            shown.inconclusive = record.inconclusive;
+
+    if let Some(target) = state.target(index) {
+        row.contradicted_since_ms = target.contradiction.map(|contradiction| contradiction.since);
+        row.seq = target.newest_seq;
+        row.plan = target.newest_plan;
+        for status in &mut row.records {
+            let record = target.records.get(&status.policy).copied().unwrap_or_default();
+            status.better = record.better;
+            status.worse = record.worse;
+            status.inconclusive = record.inconclusive;
         }
-        line.advice =
-            known.advice.iter().map(|(policy, record)| AdviceStatus::from_record(policy, record)).collect();
+        row.advice =
+            target.advice.iter().map(|(policy, record)| AdviceStatus::from_record(policy, record)).collect();
     }
 }
 
