@@ -88,12 +88,15 @@ struct CsvHeader {
 }
 
 impl CsvHeader {
-    /// Interprets a row as a header. Returns `None` if it names no time column.
+    /// Interprets a row as a header. Returns `None` if it names no time column. `rows` is the number of rows
+    /// up to and including this one.
     fn from_record(record: &text::CsvRecord, rows: usize) -> Option<Self> {
         let names = column_names(record);
         let normalized: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
         let index = |name: &str| normalized.iter().position(|column| column == name);
         let first = normalized.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
+        // If a table has both `date` and `time`, and no other time column precedes them, they form one
+        // timestamp.
         let (time, time_of_day) = match (index("date"), index("time")) {
             (Some(date), Some(time_of_day)) if first == date.min(time_of_day) => (date, Some(time_of_day)),
             _ => (first, None),
@@ -208,7 +211,7 @@ impl<'t> CsvTable<'t> {
             // No other number resolves it. Only a point in a comma-separated file is a safe guess.
             0 => (self.separator == b',' && mark == '.').then_some(mark),
             1 => marks.first().copied(),
-            _ => None,
+            _ => None, // The column uses both marks.
         }
     }
 
@@ -216,14 +219,14 @@ impl<'t> CsvTable<'t> {
     /// conflict (TABLE-T1).
     fn is_day_first(&self) -> Option<bool> {
         *self.is_day_first.get_or_init(|| {
-            let shown =
+            let is_day_first_in =
                 |record: text::CsvRecord| match time::parse_date(&self.header.time_text(&record.cells))? {
                     ParsedDate::DayFirst(_) => Some(true),
                     ParsedDate::MonthFirst(_) => Some(false),
                     ParsedDate::Unambiguous(_) | ParsedDate::Ambiguous { .. } => None,
                 };
-            let shown: BTreeSet<bool> = self.records().filter_map(shown).collect();
-            if shown.len() == 1 { shown.first().copied() } else { None }
+            let orders: BTreeSet<bool> = self.records().filter_map(is_day_first_in).collect();
+            if orders.len() == 1 { orders.first().copied() } else { None }
         })
     }
 
@@ -261,7 +264,7 @@ fn column_names(record: &text::CsvRecord) -> Vec<String> {
 /// Finds a header that contains every wanted column (TABLE-H1).
 fn find_header_with_columns(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, CsvHeader)> {
     if wanted.is_empty() {
-        return None;
+        return None; // A title that mentions a time column would match too.
     }
     for &separator in separators {
         for (record, row_number) in CsvRecords::new(text, separator).take(MAX_TITLE_ROWS).zip(1..) {
@@ -291,7 +294,8 @@ fn find_header_above_time(text: &str, separators: &[u8]) -> Option<(u8, CsvHeade
     None
 }
 
-/// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3).
+/// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3). `unnamed`
+/// has those default names. If it is empty, the missing header is an error.
 fn fallback_header(
     text: &str,
     separator: Option<u8>,
@@ -300,6 +304,7 @@ fn fallback_header(
     let error = |line, why| TableError { line, column: None, why };
     let first_line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let separator = separator.unwrap_or_else(|| {
+        // Prefer tabs and semicolons, because a comma may be part of a number.
         let is_in_first_line = |separator: &&u8| first_line.as_bytes().contains(separator);
         SEPARATORS.iter().rev().find(is_in_first_line).copied().unwrap_or(b',')
     });

@@ -36,27 +36,31 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
         None => ("", text.strip_prefix('+').unwrap_or(text)),
     };
     let (number, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
-    let power = exponent.get(1..).unwrap_or("0");
-    let is_exponent_valid = is_digits(power.strip_prefix(['+', '-']).unwrap_or(power));
+    let exponent_digits = exponent.get(1..).unwrap_or("0");
+    let is_exponent_valid = is_digits(exponent_digits.strip_prefix(['+', '-']).unwrap_or(exponent_digits));
     if !is_exponent_valid || !number.bytes().any(|byte| byte.is_ascii_digit()) {
         return None;
     }
     let unambiguous = |digits: String, decimal| {
         Some(ParsedNumber::Unambiguous { digits: format!("{sign}{digits}{exponent}"), decimal })
     };
-    let Some(last) = number.rfind(['.', ',']) else { return unambiguous(strip_grouping(number)?, None) };
-    let whole = &number[..last];
-    let fraction = &number[last + 1..];
-    let (mark, other) = if number[last..].starts_with('.') { ('.', ',') } else { (',', '.') };
+    let Some(last_mark_index) = number.rfind(['.', ',']) else {
+        return unambiguous(strip_grouping(number)?, None);
+    };
+    let whole = &number[..last_mark_index];
+    let fraction = &number[last_mark_index + 1..];
+    let (mark, other) = if number[last_mark_index..].starts_with('.') { ('.', ',') } else { (',', '.') };
     if whole.contains(mark) {
         // A mark that occurs twice separates groups of digits, so the other one is the decimal mark.
         return unambiguous(strip_grouping(number)?, Some(other));
     }
     let digits = if whole.is_empty() { String::new() } else { strip_grouping(whole)? };
+    // `12.` is a number, but `12,` is not.
     let is_fraction_valid = if fraction.is_empty() { mark == '.' } else { is_digits(fraction) };
     if !is_fraction_valid {
         return None;
     }
+    // `1,990` may be an integer with grouping, but `0,990` and `1234,990` cannot.
     let may_be_thousands = fraction.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0');
     if may_be_thousands && exponent.is_empty() {
         let whole = format!("{sign}{digits}{fraction}");

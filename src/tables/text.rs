@@ -19,7 +19,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
         let why = "the file is a workbook or a zip archive; save the sheet as CSV".to_owned();
         return Err(TableError { line: 1, column: None, why });
     }
-    // A byte-order mark overrides this choice.
+    // In UTF-16, an ASCII character has a zero byte. A byte-order mark overrides this choice.
     let encoding: &Encoding = match bytes {
         [0, second, ..] if *second != 0 => UTF_16BE,
         [first, 0, ..] if *first != 0 => UTF_16LE,
@@ -28,6 +28,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
         _ => WINDOWS_1252,
     };
     let (mut text, ..) = encoding.decode(bytes);
+    // Lines that end in a lone carriage return would not be counted.
     if text.contains('\r') && !text.contains('\n') {
         text = text.replace('\r', "\n").into();
     }
@@ -37,9 +38,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
             text = text.replace(spaced, dense).into();
         }
     }
+
+    // Spreadsheets may declare the separator in the first line. Only its text is removed, so that line
+    // numbers stay correct.
     let first = text.lines().next().unwrap_or_default();
-    let named = first.trim_matches('"').strip_prefix("sep=").map(str::as_bytes);
-    if let Some([separator]) = named {
+    let declared_separator = first.trim_matches('"').strip_prefix("sep=").map(str::as_bytes);
+    if let Some([separator]) = declared_separator {
         let separator = *separator;
         let end = first.len();
         text.to_mut().replace_range(..end, "");
@@ -92,6 +96,7 @@ impl Iterator for CsvRecords<'_> {
             let row = rest.trim_start_matches(['\r', '\n']);
             // The reader's position is the end of the previous row, so add the empty lines in between.
             let skipped = rest[..rest.len() - row.len()].matches('\n').count() as u64;
+            // The parser accepts an unclosed quote, and then reads the rest of the file as one row.
             let is_last = offset(self.reader.position().byte()) == self.text.len();
             let has_unclosed_quote =
                 is_last && row.trim_end().contains('\n') && row.matches('"').count() % 2 == 1;

@@ -48,6 +48,7 @@ const TIME_OF_DAY_FORMATS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p"
 /// Parses a date in or after 1970, with an optional time of day and UTC offset.
 pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
+    // The first character that is no digit selects the formats. `'0'` is the key for any letter.
     let mark = if mark.is_alphabetic() { '0' } else { mark };
     let (_, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
     if let Some(moment) = forms.iter().find_map(|form| parse_with_format(form, text)) {
@@ -55,6 +56,7 @@ pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     }
     let (_, day_first, month_first) = AMBIGUOUS_DATE_FORMATS.iter().find(|(first, ..)| *first == mark)?;
     match (parse_with_format(day_first, text), parse_with_format(month_first, text)) {
+        // The day equals the month, so the order does not matter.
         (Some(one), Some(other)) if one == other => Some(ParsedDate::Unambiguous(one.at)),
         (Some(day_first), Some(month_first)) => Some(ParsedDate::Ambiguous { day_first, month_first }),
         (Some(moment), None) => Some(ParsedDate::DayFirst(moment.at)),
@@ -63,6 +65,8 @@ pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     }
 }
 
+/// Parses a date in the `strptime` format `form`, followed by an optional time of day and UTC offset. Returns
+/// `None` for a time before 1970.
 fn parse_with_format(form: &str, text: &str) -> Option<DateInterpretation> {
     let (date, end) = BrokenDownTime::parse_prefix(form, text).ok()?;
     let date = date.to_date().ok()?;
@@ -115,6 +119,7 @@ pub(crate) fn parse_unix_timestamp(number: &str) -> Option<UnixMillis> {
     let millis = match whole.len() {
         // A number such as 20261201 is a date, not a timestamp in 1970.
         8 if parse_with_format("%Y%m%d", whole).is_some() => return None,
+        // Seconds, with the first three digits of the fraction as milliseconds.
         1..=11 => count * 1000 + format!("{fraction:0<3}").get(..3)?.parse::<u64>().ok()?,
         13 => count,
         16 => count / 1000,
