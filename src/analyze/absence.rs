@@ -32,6 +32,7 @@ impl AbsenceDetector {
         Some(SymptomProgress { started: self.active?.since, hold: Millis::ZERO, is_reported: true })
     }
 
+    /// Processes one window's reading, and returns the absence to report, if there is one.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -40,8 +41,10 @@ impl AbsenceDetector {
         match reading {
             IndicatorReading::NoSamples { .. } => {
                 let proven = self.check_silence(moment, reading);
+                // An absence that is already active keeps its start time.
                 self.active = self.active.or(proven);
-                // ANA-A5. The source may have recovered during a window with unknown content.
+                // ANA-A5: from rules 3 on, each window must prove the silence again, because the source may
+                // have recovered during a window with unknown content.
                 if proven.is_none() && moment.rules.absence_is_proven_again() {
                     return None;
                 }
@@ -57,10 +60,11 @@ impl AbsenceDetector {
     /// Returns whether the lack of a finding proves that the series is not silent. Returns false after a
     /// window with uncertain data, until an absence that was already active has been observed again (ANA-A5).
     pub(crate) fn is_conclusive(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
-        let is_pending = self.active.is_some() && matches!(reading, IndicatorReading::NoSamples { .. });
-        !(is_pending
+        let awaits_new_proof = self.active.is_some()
+            && matches!(reading, IndicatorReading::NoSamples { .. })
             && moment.rules.absence_is_proven_again()
-            && self.check_silence(moment, reading).is_none())
+            && self.check_silence(moment, reading).is_none();
+        !awaits_new_proof
     }
 
     /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).

@@ -66,6 +66,7 @@ impl BorshDeserialize for Analyzer {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (rules, mut reader) = Rules::read(reader)?;
         let (window, policies) = <(Millis, Vec<PolicyAnalyzer>)>::deserialize_reader(&mut reader)?;
+        // The encoding has this field only from rules 4 on.
         let notifying = if rules.remembers_notifications() {
             BTreeMap::deserialize_reader(&mut reader)?
         } else {
@@ -108,9 +109,12 @@ impl Analyzer {
             return renewed;
         }
         for (new, old) in renewed.policies.iter_mut().zip(&mut self.policies) {
-            if let Some((new, old)) = new.detector.symptom_mut().zip(old.detector.symptom_mut()) {
-                let firing = old.filter(|symptom| symptom.is_past_hold);
-                *new = firing.map(|symptom| symptom.with_window_length(self.window, renewed.window));
+            // Only a symptom that was already reported carries over. A running hold time starts again.
+            if let Some((new_symptom, old_symptom)) =
+                new.detector.symptom_mut().zip(old.detector.symptom_mut())
+            {
+                let firing = old_symptom.filter(|symptom| symptom.is_past_hold);
+                *new_symptom = firing.map(|symptom| symptom.with_window_length(self.window, renewed.window));
             }
         }
         renewed
@@ -131,28 +135,33 @@ impl Analyzer {
                 return new;
             }
             let Some(old) = self.policies.get(index) else { return new };
+            // `blindness` times the lack of data that triggers the fallback, so a new fallback resets it.
             let same_fallback = fallback_of_policy(old_policy) == fallback_of_policy(policy);
             let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
             PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
         self.policies = genesis.policies.iter().map(analyzer_for).collect();
 
+        // Each notifying policy remembers its newest finding, so that a delayed notification is still sent.
+        // Any edit to the policy discards that finding, which the old version produced.
         let mut notifying = BTreeMap::new();
         for policy in notifying_policies(genesis) {
             let is_unchanged = old_indexes.get(&policy.name).is_some_and(|index| before[*index] == *policy);
-            let newest = match self.notifying.get(&policy.name) {
-                Some(newest) if is_unchanged => newest.clone(),
+            let remembered_finding = match self.notifying.get(&policy.name) {
+                Some(finding) if is_unchanged => finding.clone(),
                 Some(_) | None => None,
             };
-            notifying.insert(policy.name.clone(), newest);
+            notifying.insert(policy.name.clone(), remembered_finding);
         }
         self.notifying = notifying;
+
         self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
     /// Returns whether the analyzer is configured as `genesis` specifies and its learned state is valid.
     #[must_use]
     pub fn matches_genesis(&self, genesis: &Genesis) -> bool {
+        // Without its learned state, the analyzer must equal a new one.
         let mut fresh = self.clone();
         fresh.policies.iter_mut().for_each(PolicyAnalyzer::reset);
         fresh.budgets.reset();
@@ -278,8 +287,9 @@ impl Analyzer {
         findings
     }
 
-    /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have their symptom.
-    /// `expects_values` tells whether the series of the policy at an index should have a value (FOLD-R14).
+    /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have
+    /// their symptom. `expects_values` returns whether the series of the policy at an index should have a
+    /// value (FOLD-R14).
     #[doc(hidden)]
     pub fn evaluate_window(
         &mut self,
@@ -289,7 +299,7 @@ impl Analyzer {
         expects_values: &dyn Fn(usize) -> bool,
     ) -> (Vec<Finding>, BTreeSet<String>) {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
-        let mut found = BTreeMap::new();
+        let mut findings_by_policy = BTreeMap::new();
         let mut undecided = BTreeSet::new();
         let mut brake = None;
         for (index, extra_range) in self.evaluation_order() {
@@ -299,7 +309,7 @@ impl Analyzer {
                 extra: closed.readings.get(extra_range).unwrap_or_default(),
                 merged: &closed.series,
                 by_report: closed.by_report.get(&index),
-                findings: &found,
+                findings: &findings_by_policy,
                 undecided: &undecided,
                 targets,
                 brake,
@@ -311,6 +321,7 @@ impl Analyzer {
                 // ANA-W3: an unconfirmed window must not use up the budget, so it gets a copy.
                 Finality::Unconfirmed => analyzer.observe_unconfirmed(moment, input, budget.clone()),
             };
+
             let tests_a_value = matches!(
                 analyzer.detector,
                 ConditionDetector::Threshold(_) | ConditionDetector::Detection(_)
@@ -321,27 +332,32 @@ impl Analyzer {
             if finding.is_none() && (lacks_value || !analyzer.detector.is_conclusive(moment, input)) {
                 undecided.insert(analyzer.policy.clone());
             }
+
+            // A goal also decides on its brake. The brake's own policies run later and read that decision.
             if let Some(scaler) = analyzer.detector.scaler() {
                 let recommends_size =
                     finding.as_ref().is_some_and(|finding| finding.symptom == Symptom::Capacity);
                 brake = if recommends_size { scaler.brake_change() } else { None };
             }
+
             // ANA-W6: a notification that has to wait is sent even if its symptom has ended by then.
             let is_proven =
                 finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven);
-            if is_proven && let Some(newest) = self.notifying.get_mut(&analyzer.policy) {
-                newest.clone_from(&finding);
+            if is_proven && let Some(remembered_finding) = self.notifying.get_mut(&analyzer.policy) {
+                remembered_finding.clone_from(&finding);
             }
             if let Some(finding) = finding {
-                found.insert(analyzer.policy.clone(), finding);
+                findings_by_policy.insert(analyzer.policy.clone(), finding);
             }
         }
+
         let loop_finding = match closed.finality {
             Finality::Confirmed => None,
             // ANA-W3: too few reports are a problem of the control loop itself.
             Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)),
         };
-        let policy_findings = self.policies.iter().filter_map(|analyzer| found.remove(&analyzer.policy));
+        let policy_findings =
+            self.policies.iter().filter_map(|analyzer| findings_by_policy.remove(&analyzer.policy));
         (loop_finding.into_iter().chain(policy_findings).collect(), undecided)
     }
 
@@ -380,6 +396,8 @@ impl Analyzer {
 
 /// Returns whether a detector's state for the `old` condition is also valid for the `new` one (ANA-W7).
 fn can_keep_state(rules: Rules, old: &Condition, new: &Condition) -> bool {
+    // From rules 2 on, a capacity model or goal keeps its state under new settings, if its series are the
+    // same.
     let is_capacity =
         |condition: &Condition| matches!(condition, Condition::Capacity(_) | Condition::Goal(_));
     old == new

@@ -92,6 +92,7 @@ impl FindingBudgets {
 
     /// Deserializes the output of [`Self::write`]. `policies` is the number of policies.
     pub(crate) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
+        // Under rules 1, all policies share one budget, and only that is encoded.
         let (keys, spent) = if rules.budgets_findings_per_source() {
             BorshDeserialize::deserialize_reader(reader)?
         } else {
@@ -101,12 +102,14 @@ impl FindingBudgets {
     }
 }
 
+/// Returns the key of each policy's budget, as described at [`FindingBudgets::keys`].
 fn budget_keys(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
-    // Only series detectors use a budget.
+    // Each instance of a template has its own budget (ANA-U7). Only series detectors use one at all.
     let has_own_budget = |policy: &Policy| {
         matches!(policy.condition, Condition::Detection { .. }) && split_instance_name(&policy.name).is_some()
     };
     let budget_key = |policy: &Policy| {
+        // Under rules 1, all policies share one budget.
         if !rules.budgets_findings_per_source() {
             None
         } else if has_own_budget(policy) {

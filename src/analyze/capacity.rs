@@ -158,22 +158,23 @@ impl CapacityDetector {
         self.state.last_samples = LastSampledWindow::Unknown;
     }
 
+    /// Updates the model from one window, and returns the recommended number of slots as a symptom.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
         arrivals: IndicatorReading,
         workload: WorkloadReadings,
     ) -> Option<DetectedSymptom> {
-        // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter
-        // is down.
-        let is_down = matches!(
+        // ANA-C10: the arrival counter may be silent because nothing arrives. The backlog gauge is silent
+        // only while its exporter is down, and from rules 3 on that counts as a gap.
+        let is_exporter_down = matches!(
             (arrivals, workload.backlog),
             (
                 IndicatorReading::NoSamples { .. },
                 IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
             )
         );
-        if is_down && moment.rules.partial_values_are_bounds() {
+        if is_exporter_down && moment.rules.partial_values_are_bounds() {
             self.handle_gap();
         }
         let wanted = self
@@ -215,6 +216,7 @@ impl CapacityDetector {
         {
             self.update_job_duration(work, completions);
         }
+
         let has_rate = self.state.rate.is_some();
         // A rate from before a gap must not add slots to an engine that is idle.
         let is_idle = arrivals[LOW] == 0
@@ -223,6 +225,7 @@ impl CapacityDetector {
             self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
         }
         self.record_arrivals(moment, arrivals);
+
         let wanted = workload
             .backlog
             .value()
@@ -258,6 +261,7 @@ impl CapacityDetector {
     fn update_job_duration(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
         let has_finished = completions[HIGH] > 0;
         let (numerator, denominator) = DURATION_DECAY;
+        // Older jobs lose weight only when new ones finish, so the estimate survives a quiet night.
         let aged = |old: i128, new: i128| {
             if has_finished { old * numerator / denominator + new } else { old + new }
         };
@@ -281,6 +285,8 @@ impl CapacityDetector {
             // The period over which these jobs arrived is unknown.
             (None, _) => {}
         }
+
+        // Without this cutoff, the tail of the smoothed rate would cost a whole slot for hours.
         let smoothing_ms =
             i128::from(self.smooth.as_millis()).max(self.job_duration(HIGH).unwrap_or(0) / 1000);
         if let LastSampledWindow::Arrived { arrival, .. } = last
@@ -295,19 +301,24 @@ impl CapacityDetector {
     fn update_smoothed_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
         let passed_ms = i128::from(passed.as_millis().max(1));
         let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MAX_RATE));
+        // The first measurement has nothing to be smoothed with.
         let Some(old) = self.state.rate else {
             self.state.rate = Some(new);
             return;
         };
-        // Jobs that are shorter than the elapsed time need no extra smoothing.
-        let longer_ms = self.job_duration(MEDIAN).unwrap_or(0) / 1000 - passed_ms;
-        let smooth_ms = i128::from(self.smooth.as_millis()).max(longer_ms);
+        // A job that outlasts the elapsed time smooths the rate by the difference, so that a single long job
+        // is not read as a steady rate.
+        let job_overhang_ms = self.job_duration(MEDIAN).unwrap_or(0) / 1000 - passed_ms;
+        let smooth_ms = i128::from(self.smooth.as_millis()).max(job_overhang_ms);
         // Round down, so that the rate can reach zero.
         let smoothed =
             |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
         let rate = [LOW, MEDIAN, HIGH].map(|end| smoothed(old[end], new[end]));
+
+        // The trend absorbs a quarter of each change, or less if a job lasts for many windows.
         let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * 1000 * TREND_SCALE / passed_ms;
-        self.state.trend += (observed_trend - self.state.trend) / (longer_ms / passed_ms).max(TREND_DIVISOR);
+        self.state.trend +=
+            (observed_trend - self.state.trend) / (job_overhang_ms / passed_ms).max(TREND_DIVISOR);
         self.state.rate = Some(rate);
     }
 
@@ -371,6 +382,7 @@ fn initial_recommendation(
     arrivals: IndicatorReading,
     workload: WorkloadReadings,
 ) -> Option<LowMedianHigh> {
+    // No job can finish without a slot, so the model could never learn a duration. Rules 1 lack this step.
     let may_be_first = match arrivals {
         IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { since: None, .. } => {
             moment.rules.keeps_a_slot_for_backlog()

@@ -54,6 +54,7 @@ impl ConservationDetector {
         Self { settings, windows: Vec::new(), since: None }
     }
 
+    /// Records one window's inflow, outflow and stock, and returns a symptom if they do not balance.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -68,9 +69,10 @@ impl ConservationDetector {
             if terms.iter().any(Option::is_some) {
                 self.reset(); // ANA-B3: only some terms have series, so a flow may have been missed.
             }
-            // ANA-B2: the window is skipped. Under rules 4, the finding stays for up to `over`.
-            let newest = self.windows.last()?;
-            let age = moment.window_end().since(newest.window.end_time(moment.length));
+            // ANA-B2: skip the window, because its flows will appear in the next export. From rules 4 on, the
+            // previous result is repeated for up to `over`, so that a finding lasts between exports.
+            let last_recorded = self.windows.last()?;
+            let age = moment.window_end().since(last_recorded.window.end_time(moment.length));
             let is_current = moment.rules.tracks_senders() && age < self.settings.over;
             return if is_current { self.check_balance(moment) } else { None };
         };
@@ -107,9 +109,11 @@ impl ConservationDetector {
         let (first, rest) = self.windows.split_first()?;
         let last = rest.last()?;
         let net_flow = rest.iter().fold(ZERO_INTERVAL, |sum, window| sum.plus(window.net));
+        // The shortfall is what flowed in but is not in the stock. A negative one is a surplus.
         let shortfall = subtract(net_flow, subtract(last.stock, first.stock));
         let tolerance = self.settings.tolerance;
         let negative_tolerance = Quantity::ZERO.minus(tolerance);
+        // The imbalance is proven if the whole range exceeds the tolerance, and disputed if only a part does.
         let symptom = if shortfall.low > tolerance || shortfall.high < negative_tolerance {
             Symptom::Threshold
         } else if shortfall.high > tolerance || shortfall.low < negative_tolerance {

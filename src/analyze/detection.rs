@@ -63,6 +63,8 @@ impl AnomalyDetector {
             TunableDetector::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
             TunableDetector::Auto => SeriesDetector::Auto(Box::new(AutoDetector::new(sensitivity))),
         };
+        // From rules 2 on, tunable detectors replace `novelty`, `holt` and `range`. Rules 1 keep the
+        // originals.
         let detector = match spec {
             DetectorSpec::Novelty if !rules.has_tunable_detectors() => {
                 SeriesDetector::Novelty(Box::default())
@@ -99,11 +101,13 @@ impl AnomalyDetector {
         second: IndicatorReading,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
+        // ANA-U9: a value with missing samples would distort what the detector has learned.
         if moment.rules.partial_values_are_bounds() && self.has_unbounded_input(own, second) {
             self.observe_lower_bound(moment, own);
             return self.symptom_to_report(moment, moment.last_measured_at(own), budget);
         }
         if self.defer_errors(own, second) {
+            // The errors are not scored yet, so from rules 4 on only the total's time advances the hold time.
             let measured = if moment.rules.learns_from_quiet_periods() { second } else { own };
             return self.symptom_to_report(moment, moment.last_measured_at(measured), budget);
         }
@@ -111,6 +115,7 @@ impl AnomalyDetector {
         match own {
             IndicatorReading::Fresh(value) => match self.pick_test_points(value, second) {
                 Some(choices) => self.evaluate(moment, value, choices),
+                // The second series has no usable value.
                 None => self.handle_gap(),
             },
             // ANA-U3: a finding stays active while its value is held.
@@ -146,14 +151,17 @@ impl AnomalyDetector {
         );
         let value = match own {
             IndicatorReading::Fresh(value) if scores_single_values && !value.is_unbounded_below() => value,
+            // A held value is no new measurement, so the current finding stays.
             IndicatorReading::Held { .. } if scores_single_values => return,
             IndicatorReading::Fresh(_)
             | IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
             | IndicatorReading::Unknown => {
+                // The other detectors cannot use a mere bound, and treat it as unknown.
                 return self.handle_gap();
             }
         };
+        // Score on a copy, so that the real detector learns nothing.
         let found = run_detector(
             &mut self.detector.clone(),
             moment.window_end(),
@@ -209,6 +217,7 @@ impl AnomalyDetector {
         second: IndicatorReading,
     ) -> IndicatorReading {
         match (&self.detector, own, second) {
+            // The total has a new value, so the deferred errors are counted now.
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Fresh(_)) => {
                 IndicatorReading::Fresh(
                     self.pending_errors.take().map_or(errors, |before| before.plus(errors)),
@@ -224,12 +233,14 @@ impl AnomalyDetector {
                 IndicatorReading::NoSamples { since: Some(_), .. },
                 IndicatorReading::Fresh(_),
             ) => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
+            // From rules 4 on, an error counter that never had samples means zero errors too.
             (
                 SeriesDetector::BurnRate(_),
                 IndicatorReading::NoSamples { since: None, .. },
                 IndicatorReading::Fresh(_),
             ) if rules.learns_from_quiet_periods() => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
-            // Keep the last finding while the second series is held.
+            // From rules 4 on, a silent counter counts as held while the second series is, so the finding
+            // lasts.
             (
                 SeriesDetector::BurnRate(_),
                 IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. },
@@ -315,32 +326,33 @@ impl AnomalyDetector {
 
     /// Updates the detector with the interval's median, and tests the lower and upper bounds against the
     /// detector's state from before that update (ANA-U1, ANA-U2).
-    fn evaluate(&mut self, moment: WindowContext, value: Interval, choices: [DetectorTestPoint; 3]) {
+    fn evaluate(&mut self, moment: WindowContext, value: Interval, test_points: [DetectorTestPoint; 3]) {
         let at = moment.window_end();
-        let [least, middle, most] = choices;
+        let [least, middle, most] = test_points;
         let is_point = least == middle && middle == most;
+        // An exact value needs only one test, which saves copying the detector.
         let before = (!is_point).then(|| self.detector.clone());
         let at_median = self.learn(moment, middle);
-        let found = match before {
+        let explanations = match before {
             None => [at_median; 3],
             Some(mut before) => {
                 [run_detector(&mut before.clone(), at, least), at_median, run_detector(&mut before, at, most)]
             }
         };
-        let [at_first_extreme, _, at_other_extreme] = found;
+        let [at_first_extreme, _, at_other_extreme] = explanations;
         let explanation = at_median.or(at_first_extreme).or(at_other_extreme);
         self.current = explanation.map(|explanation| CurrentAnomaly {
             symptom: DetectedSymptom {
-                symptom: if is_entire_interval_anomalous(choices, found) {
+                symptom: if is_entire_interval_anomalous(test_points, explanations) {
                     self.symptom()
                 } else {
                     Symptom::Disputed
                 },
                 since: explanation.since,
-                observed: Some(observed_interval(value, found)),
+                observed: Some(observed_interval(value, explanations)),
                 against: to_quantity(explanation.seen.reference_value()),
             },
-            // ANA-U7: a finding that was raised stays raised.
+            // ANA-U7: an ongoing finding is charged to the hourly limit only once.
             raised: self.current.is_some_and(|anomaly| anomaly.raised),
         });
     }
@@ -348,6 +360,7 @@ impl AnomalyDetector {
     /// Updates the detector with the medians, and returns its finding for them.
     fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
         let at = moment.window_end();
+        // Only the stall detectors need more than a plain run, and only from rules 4 on.
         let (SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall)) = &self.detector else {
             return run_detector(&mut self.detector, at, medians);
         };
@@ -380,7 +393,9 @@ impl AnomalyDetector {
         measured: UnixMillis,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
-        // `measured` can move back when a silent counter gives way to an older value of the second series.
+        // From rules 4 on, a reported finding about events is not checked against the hold time again,
+        // because `measured` moves back when a silent counter gives way to an older value of the second
+        // series.
         let stays_raised = moment.rules.learns_from_quiet_periods() && self.counts_events();
         let anomaly = self.current.as_mut()?;
         let is_past_hold =
@@ -389,6 +404,7 @@ impl AnomalyDetector {
             return None;
         }
         let detected = anomaly.symptom;
+        // No plan acts on a disputed finding, so it does not count towards the hourly limit.
         if detected.symptom == Symptom::Disputed {
             return Some(detected);
         }
@@ -418,6 +434,7 @@ fn backlog_state(backlog: Quantity) -> BacklogState {
     if backlog > Quantity::ZERO { BacklogState::Waiting } else { BacklogState::Empty }
 }
 
+/// Feeds one test point to the detector, which learns from it. Returns the explanation if it is anomalous.
 fn run_detector(
     detector: &mut SeriesDetector,
     at: UnixMillis,
@@ -425,6 +442,7 @@ fn run_detector(
 ) -> Option<Explanation> {
     let DetectorTestPoint { primary, secondary } = choice;
     let verdict = match detector {
+        // These two read both series: errors and total events, or completions and backlog.
         SeriesDetector::BurnRate(burn_rate) => burn_rate.count(at, primary, secondary),
         SeriesDetector::Stall(stall) => {
             let completed =
@@ -456,13 +474,13 @@ fn is_entire_interval_anomalous(choices: [DetectorTestPoint; 3], found: [Option<
     /// smaller than the sum.
     const ROUNDING_MARGIN: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
-    let near = |one: usize, other: usize, apart: f64| {
-        let one = choices[one].primary;
-        let other = choices[other].primary;
-        one == other || other.minus(one).to_f64().abs() < ROUNDING_MARGIN * apart
+    let no_normal_between = |one_index: usize, other_index: usize, distance_sum: f64| {
+        let one = choices[one_index].primary;
+        let other = choices[other_index].primary;
+        one == other || other.minus(one).to_f64().abs() < ROUNDING_MARGIN * distance_sum
     };
-    near(0, 1, low.seen.distance_from_normal() + middle.seen.distance_from_normal())
-        && near(1, 2, middle.seen.distance_from_normal() + high.seen.distance_from_normal())
+    no_normal_between(0, 1, low.seen.distance_from_normal() + middle.seen.distance_from_normal())
+        && no_normal_between(1, 2, middle.seen.distance_from_normal() + high.seen.distance_from_normal())
 }
 
 /// Returns the interval to report as a finding's observed value (ANA-U6). For most detectors this is `value`.

@@ -68,6 +68,7 @@ impl DetectorInput<'_> {
     /// must be honest (ANA-X6). For a series with new samples, the predicate receives the value in that
     /// report. For any other series, it receives the value merged from all reports.
     pub(crate) fn matches_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
+        // Without separate values, the reports agree or there is only one series, so no mixture is possible.
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
         let input_range = |index: usize, reported: Option<Quantity>| match self.reading(index) {
             IndicatorReading::Fresh(_) => reported.map(Values::from_exact_value),

@@ -33,6 +33,7 @@ impl ExpressionDetector {
         Some(self.active?.progress(self.hold, window))
     }
 
+    /// Evaluates the expression on one window, updates the hold time, and returns the symptom to report.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -46,7 +47,7 @@ impl ExpressionDetector {
             .map(|value| value.map(|value| ValueRange::from_exact_value(value.median)))
             .collect();
         let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
-        let value = |inputs: &[Option<ValueRange>]| {
+        let evaluate_with = |inputs: &[Option<ValueRange>]| {
             self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, input))
         };
         let active = ActiveSymptom::start_or_extend(
@@ -55,19 +56,23 @@ impl ExpressionDetector {
             self.hold,
             self.observation_end_time(moment, &readings),
         );
-        let at_medians = value(&medians);
-        let over_ranges = value(&ranges);
-        let holds = |inputs: &[Option<ValueRange>]| value(inputs) == StepValue::Condition(Truth::Every);
+
+        let at_medians = evaluate_with(&medians);
+        let over_ranges = evaluate_with(&ranges);
+        let holds =
+            |inputs: &[Option<ValueRange>]| evaluate_with(inputs) == StepValue::Condition(Truth::Every);
         // ANA-X6: one wrong report can produce a combination of values that no honest replica observed.
         let is_proven =
             over_ranges == StepValue::Condition(Truth::Every) && input.matches_an_honest_report(holds);
         if over_ranges == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings, input) {
             return None; // ANA-T7: the next sample decides, so the hold time keeps running.
         }
+
         // ANA-X3: the state follows the medians, or from rules 3 on, the whole intervals.
         let follows_whole_interval = moment.rules.symptoms_follow_the_whole_interval();
         let deciding_value = if follows_whole_interval { over_ranges } else { at_medians };
         match deciding_value {
+            // It holds for only part of the ranges, which neither starts nor ends the symptom.
             StepValue::Condition(Truth::Some) if follows_whole_interval => self.handle_gap(),
             // Other policies' findings may be disputed even at the medians.
             StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(active),
@@ -75,6 +80,7 @@ impl ExpressionDetector {
             StepValue::Number(_) => {}
             StepValue::Unknown(_) => self.handle_gap(),
         }
+
         // ANA-X4: the symptom is proven only if it holds for every choice of points.
         let symptom = match over_ranges {
             StepValue::Condition(Truth::Every) if is_proven => Symptom::Expression,
@@ -194,6 +200,8 @@ impl ExpressionDetector {
             Some(ExpressionStep::Input(index)) => {
                 readings.get(usize::from(*index)) == Some(&IndicatorReading::Unknown)
             }
+            // Another policy's symptom is unknown either because it is undecided, or because reports are
+            // missing.
             Some(ExpressionStep::Found(policy)) => !input.is_undecided(policy),
             Some(_) | None => false,
         }

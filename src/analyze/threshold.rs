@@ -32,6 +32,7 @@ impl ThresholdDetector {
         Some(self.active?.progress(self.hold, window))
     }
 
+    /// Processes one window's reading, and returns the symptom to report, if there is one.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -46,6 +47,7 @@ impl ThresholdDetector {
                 self.active = None;
                 None
             }
+            // ANA-W5: a hold time must be observed in full, so a running one starts over.
             IndicatorReading::Unknown => {
                 self.handle_gap();
                 None
@@ -64,6 +66,8 @@ impl ThresholdDetector {
         self.active = self.active.filter(|lasting| lasting.is_past_hold);
     }
 
+    /// Updates the symptom from `value`, the range of `reading`, and returns it once the hold time has
+    /// passed.
     fn observe_value(
         &mut self,
         moment: WindowContext,
@@ -77,6 +81,7 @@ impl ThresholdDetector {
         let shows = |point| self.shows_symptom(has_started, point);
         let points = [value.low, value.median, value.high].map(shows);
         let [low_shows, median_shows, high_shows] = points;
+        // ANA-T5: from rules 3 on, a range that lies on both sides of the threshold decides nothing.
         if moment.rules.symptoms_follow_the_whole_interval() && low_shows != high_shows {
             if before.is_some_and(|symptom| !symptom.is_past_hold) && moment.awaits_sample(reading) {
                 return None; // ANA-T7: the next sample decides, so the hold time keeps running.
@@ -84,9 +89,9 @@ impl ThresholdDetector {
             return self.observe_undecided(moment, value);
         }
         let measured = moment.last_measured_at(reading);
-        let lasting = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
+        let extended = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1: the state follows the median, which a faulty replica cannot move out of the honest range.
-        self.active = median_shows.then_some(lasting);
+        self.active = median_shows.then_some(extended);
         // ANA-T3. The test is monotonic, so the result for the interval's bounds applies to the whole
         // interval.
         let symptom = match points {
@@ -95,23 +100,25 @@ impl ThresholdDetector {
             [_, _, _] => Symptom::Disputed,
         };
         // ANA-W2: report the symptom in every window, with the same start time.
-        lasting.is_past_hold.then_some(DetectedSymptom {
+        extended.is_past_hold.then_some(DetectedSymptom {
             symptom,
-            since: lasting.since,
+            since: extended.since,
             observed: Some(value),
             against: if before.is_some() { self.leave } else { self.enter },
         })
     }
 
     /// Handles a reading whose range of possible values lies on both sides of the threshold. Such a reading
-    /// neither starts nor ends the symptom (ANA-T5).
+    /// neither starts nor ends the symptom (ANA-T5). Returns a `Disputed` finding if the symptom is active or
+    /// may be starting.
     fn observe_undecided(&mut self, moment: WindowContext, value: Interval) -> Option<DetectedSymptom> {
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
         let may_start_at_once =
             !value.is_unbounded() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
-        let is_notable = self.shows_symptom(false, value.median) || may_start_at_once;
-        (self.active.is_some() || is_notable).then(|| DetectedSymptom {
+        let has_started = false; // Test against `enter` alone.
+        let may_have_symptom = self.shows_symptom(has_started, value.median) || may_start_at_once;
+        (self.active.is_some() || may_have_symptom).then(|| DetectedSymptom {
             symptom: Symptom::Disputed,
             since: self.active.map_or(moment.now, |lasting| lasting.since),
             observed: Some(value),

@@ -38,12 +38,14 @@ pub(super) enum ConditionDetector {
 }
 
 impl ConditionDetector {
+    /// Creates the detector that evaluates the policy's condition under these rules.
     pub(super) fn new(rules: Rules, policy: &Policy) -> Self {
         match &policy.condition {
             Condition::Threshold { side, enter, leave, hold } => {
                 Self::Threshold(ThresholdDetector::new(*side, *enter, *leave, *hold))
             }
-            // The fold turns the policy's reading into the count (FOLD-R11).
+            // The fold replaces this policy's reading with a count of failures (FOLD-R11), so a threshold
+            // suffices. The symptom ends as soon as the count is below it.
             Condition::Failing(failing) => {
                 let side = ThresholdSide::Above;
                 let enter = failing.threshold();
@@ -63,6 +65,7 @@ impl ConditionDetector {
                     over: *over,
                 })))
             }
+            // A scaler also learns from its pool. That needs a target, and rules 3 or later.
             Condition::Capacity(model) if policy.action.is_none() || !rules.learns_scaling() => {
                 Self::Capacity(CapacityDetector::new(model))
             }
@@ -90,8 +93,9 @@ impl ConditionDetector {
                 new.copy_state_from(old);
                 self
             }
-            // The policy has gained or lost its action.
+            // The policy has gained or lost its action, and with it its kind of detector, so it starts over.
             (Self::Scaling(_), _) | (_, Self::Scaling(_)) => self,
+            // Any other compatible detector has the same settings, so the old one can stay.
             _ => before.clone(),
         }
     }
@@ -137,6 +141,7 @@ impl ConditionDetector {
         }
     }
 
+    /// Runs the detector on one window, and returns the symptom that it finds.
     pub(super) fn observe(
         &mut self,
         moment: WindowContext,
@@ -153,6 +158,7 @@ impl ConditionDetector {
             }
             Self::Scaling(scaler) => scaler.observe(moment, input),
             Self::Brake { engages } => {
+                // The goal decides on its brake. This policy only reports the decisions in its own direction.
                 let change = input.brake?;
                 if change.engages != *engages {
                     return None;
@@ -181,7 +187,8 @@ impl ConditionDetector {
         let is_missing =
             |index: usize| matches!(input.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
-            // A count of failures needs no samples of successes.
+            // Only the main series matters. A `failing` condition also reads successes, but can count
+            // failures without them.
             Self::Threshold(_) => is_missing(0),
             Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => (0..=extra_readings).any(is_missing),
             // Having no samples is normal for the event count, so check only the other series.
@@ -200,6 +207,7 @@ impl ConditionDetector {
     /// Returns whether the detector could determine if its condition holds in this window. If not, the lack
     /// of a finding does not mean that the symptom is absent (ANA-X1).
     pub(super) fn is_conclusive(&self, moment: WindowContext, input: DetectorInput<'_>) -> bool {
+        // Before rules 3, the median decides, so no range is too wide for a conclusion.
         let value = if moment.rules.symptoms_follow_the_whole_interval() { input.own.value() } else { None };
         match self {
             Self::Threshold(threshold) => {

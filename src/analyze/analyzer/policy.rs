@@ -101,7 +101,7 @@ impl PolicyAnalyzer {
         input: DetectorInput<'_>,
         finding: Option<&Finding>,
     ) -> Option<Finding> {
-        let is_blind = match finding.map(|finding| finding.symptom.certainty()) {
+        let lacks_usable_reading = match finding.map(|finding| finding.symptom.certainty()) {
             Some(Certainty::Disputed | Certainty::Unseen) => true,
             Some(Certainty::Proven | Certainty::Doubtful) => false,
             // Having no samples is normal for an event count.
@@ -110,11 +110,12 @@ impl PolicyAnalyzer {
                     && self.detector.lacks_samples(moment, input, usize::from(self.extra_readings))
             }
         };
-        let (since, after) = self.blindness.as_mut()?.observe(moment, is_blind)?;
+        // Only a policy with a fallback has this timer.
+        let (since, allowed_duration) = self.blindness.as_mut()?.observe(moment, lacks_usable_reading)?;
         Some(Finding {
             policy: Some(self.policy.clone()),
             since,
-            against: Some(after),
+            against: Some(allowed_duration),
             ..control_loop_finding(Symptom::Blind, moment)
         })
     }
@@ -138,7 +139,8 @@ impl PolicyAnalyzer {
         }
         let detected = self.detector.observe(moment, input, budget);
         let finding = detected.map(|detected| self.build_finding(moment, detected));
-        // ANA-W6. A held value only repeats events that were already reported.
+        // ANA-W6: remember a finding about new events, so that planning can still act on it later. A held
+        // value only repeats events that were already reported.
         if let (LastEventFinding::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
             && found.symptom == Symptom::Threshold
@@ -183,6 +185,7 @@ impl PolicyAnalyzer {
 }
 
 impl LastEventFinding {
+    /// Decides from the policy's statistic and condition whether its last finding is remembered.
     fn new(rules: Rules, policy: &Policy) -> Self {
         match (policy.indicator.statistic, &policy.condition) {
             (

@@ -98,7 +98,8 @@ pub(super) struct Audit {
 }
 
 impl Audit {
-    /// Adds a window. `capacity` is the number of jobs that the pool can run at once.
+    /// Adds a window to the open period, and checks that period once it is long enough. `capacity` is the
+    /// number of jobs that the pool can run at once.
     pub(super) fn observe(&mut self, samples: Samples, capacity: f64) {
         self.watch_counters(samples, capacity);
         let Some(totals) = &mut self.totals else {
@@ -107,6 +108,7 @@ impl Audit {
         };
         totals.add(samples, capacity);
         let seconds = samples.now - totals.since;
+        // A few jobs say little, so a quiet pool gets a longer period.
         let has_enough_jobs = totals.arrived.max(totals.finished) >= MIN_JOBS;
         let is_complete = seconds >= MAX_SECONDS || (seconds >= MIN_SECONDS && has_enough_jobs);
         if is_complete {
@@ -118,18 +120,22 @@ impl Audit {
     /// Looks for a counter that stays at zero while jobs finish. A sender of deltas that has stopped looks like that.
     fn watch_counters(&mut self, samples: Samples, capacity: f64) {
         let (finished, work) = samples.finished.unwrap_or_default();
-        let queued = samples.backlog - std::mem::replace(&mut self.backlog, samples.backlog);
-        self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + queued, capacity);
+        let backlog_growth = samples.backlog - std::mem::replace(&mut self.backlog, samples.backlog);
+        // Every job that finished or joined the backlog must have arrived, and every finished one did work.
+        self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + backlog_growth, capacity);
         self.without_work.add(work, finished, capacity);
+        // A backlog cannot grow without arrivals.
         if let Some(arrived) = samples.arrivals {
             let has_grown = self.backlog_without_arrivals.is_some_and(|earlier| samples.backlog > earlier);
             self.backlog_without_arrivals = (arrived <= 0.0).then_some(samples.backlog);
             self.has_backlog_grown = arrived <= 0.0 && (self.has_backlog_grown || has_grown);
         }
+        // The doubt is renewed only while jobs keep finishing, so that an idle pool can shrink again.
         if samples.finished.is_some() {
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
-            let lacks_jobs = lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();
-            if !lacks_jobs {
+            let has_missed_jobs =
+                lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();
+            if !has_missed_jobs {
                 self.doubted_at = None;
             } else if finished > 0.0 {
                 self.doubted_at = Some(samples.now);
@@ -185,6 +191,7 @@ impl Totals {
         }
     }
 
+    /// Adds one window's samples to the period's totals.
     fn add(&mut self, samples: Samples, capacity: f64) {
         let (finished, work) = samples.finished.unwrap_or_default();
         self.arrived += samples.arrivals.unwrap_or(0.0);
@@ -198,10 +205,13 @@ impl Totals {
         self.has_backlog_changed |= (samples.backlog - self.first_backlog).abs() >= 1.0;
     }
 
+    /// Returns the first contradiction in this period, which lasted for `seconds` and ended with `backlog`
+    /// jobs waiting. Each variant's `Display` text gives its likely causes.
     fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
         let most_running = self.running.map_or(0.0, |(_, most)| most);
         let slots = self.capacity.max(most_running).max(1.0);
-        let explained = (backlog - self.first_backlog).abs() + slots;
+        // Arrivals and completions may differ by the jobs that are waiting or running.
+        let allowed_difference = (backlog - self.first_backlog).abs() + slots;
         let larger = self.arrived.max(self.finished);
         let smaller = self.arrived.min(self.finished);
         // If nothing finishes, the jobs may be long or the engine may hang.
@@ -220,7 +230,7 @@ impl Totals {
         } else if self.exports_work && self.work > 0.0 && self.finished <= 0.0 && self.arrived >= MIN_JOBS {
             Some(Contradiction::NoCompletions)
         } else {
-            (has_both_counts && larger > COUNT_TOLERANCE * smaller + explained)
+            (has_both_counts && larger > COUNT_TOLERANCE * smaller + allowed_difference)
                 .then_some(Contradiction::Unbalanced)
         }
     }

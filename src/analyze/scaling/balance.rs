@@ -48,17 +48,20 @@ impl Balance {
         *self = Self { follows_gap: true, ..Self::default() };
     }
 
-    /// Returns the readings of arrivals, work, completions and backlog. `speed` is the model's seconds per second.
+    /// Returns the readings of arrivals, work, completions and backlog, and derives those that the engine
+    /// does not export. `speed` is the number of the model's seconds in one real second.
     pub(super) fn complete(&mut self, now: f64, speed: f64, jobs: JobReadings) -> [IndicatorReading; 4] {
         let completions = jobs.completions.unwrap_or(NEVER_SEEN);
         let exported = jobs.work.map(|work| self.pair([work, completions]));
+        // Nothing can be derived without a gauge of running jobs.
         let Some(running) = jobs.running else {
             let [work, completions] = exported.unwrap_or([NEVER_SEEN, completions]);
             return [jobs.arrivals.unwrap_or(NEVER_SEEN), work, completions, jobs.backlog];
         };
         let [arrivals, work, finished] = self.derive(now, speed, completions, jobs.backlog, running);
-        // Neither gauge is of use without the other.
+        // The backlog is useless without the running jobs, so it counts as missing whenever they are.
         let backlog = if running.value().is_some() { jobs.backlog } else { running };
+        // An exported series takes precedence over a derived one.
         let arrivals = jobs.arrivals.unwrap_or(arrivals);
         let [work, finished] = exported.unwrap_or([work, finished]);
         [arrivals, work, finished, backlog]
@@ -67,6 +70,7 @@ impl Balance {
     /// Returns the readings of work and completions, which are new only once both counters have had a sample. They may come
     /// from different exporters.
     fn pair(&mut self, readings: [IndicatorReading; 2]) -> [IndicatorReading; 2] {
+        // A counter without a value has nothing to pair, so the pending increases are dropped.
         let [Some(work), Some(jobs)] = readings.map(|reading| reading.value()) else {
             self.unpaired = [None; 2];
             return readings;
@@ -80,10 +84,12 @@ impl Balance {
             self.unpaired = [None; 2];
             return [work, jobs].map(IndicatorReading::Fresh);
         }
+        // One counter is still due. Held readings keep the model from learning from half a pair.
         [work, jobs].map(|value| IndicatorReading::Held { value, since: UnixMillis::ZERO })
     }
 
-    /// Returns the readings of arrivals, work and completions. They are new only if a period ends.
+    /// Derives the readings of arrivals, work and completions from the two gauges and the count of finished
+    /// jobs. They are fresh only if this window ends a period, and held otherwise.
     fn derive(
         &mut self,
         now: f64,
@@ -107,19 +113,25 @@ impl Balance {
         let Some(finished) = self.period.finished else { return held() };
         let Some(waiting) = backlog.value() else { return held() };
         let Some(running) = running.value() else { return held() };
+
         let census = Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
         let is_partial = std::mem::take(&mut self.period).is_partial;
+        // The first count after a gap may include jobs from the gap, so it is discarded.
         let finished = if std::mem::take(&mut self.follows_gap) { 0.0 } else { finished };
         let earlier = self.census.replace(census);
+        // The results are only lower bounds if an input is, or if the period has no known start.
         self.was_partial =
             is_partial || earlier.is_none() || waiting.is_unbounded() || running.is_unbounded();
         let earlier = earlier.unwrap_or(Census { at: now, waiting: 0.0, running: 0.0 });
+
+        // Every job that arrived has finished, or has raised one of the gauges.
         let balance = finished + census.waiting + census.running - earlier.waiting - earlier.running;
         let arrived = (balance - self.uncounted).max(0.0);
         // Jobs that were cancelled are never counted, so they must not hide the arrivals of later periods.
         self.uncounted = (-balance).max(0.0);
         self.work += earlier.running.midpoint(census.running) * (now - earlier.at);
         let fresh = |value| IndicatorReading::Fresh(count(value, self.was_partial));
+        // Work is of use only with a count of finished jobs, so it accumulates until there is one.
         if is_never_seen(completions) {
             return [fresh(arrived), completions, completions];
         }

@@ -55,9 +55,11 @@ impl Checks {
         }
     }
 
-    /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only when jobs end.
+    /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only
+    /// when jobs end, so rising work without a rising count shows that.
     pub(super) fn watch_count(&mut self, work: IndicatorReading, completions: IndicatorReading) -> bool {
-        // The first increase afterwards may cover the whole gap.
+        // The window in which the count resumes is distrusted too, because its increase may cover the whole
+        // gap.
         let was_frozen = self.is_count_frozen();
         if has_risen(completions) {
             self.uncounted_windows = 0;
@@ -85,11 +87,12 @@ impl Checks {
     ) -> Pace {
         let WorkloadReadings { work, completions, backlog } = workload;
         let now = samples.now;
-        // The counter may be exported less often than the gauges.
+        // The counter may be exported less often than the gauges, so it gets some time for its first sample.
         let is_overdue = now - *self.first_sampled.get_or_insert(now) > FIRST_INTERVAL;
         let is_missing = (is_never_seen(completions) && is_overdue) || has_lost_samples(completions);
         self.lacks_completions =
             !self.series.contains(&JobSeries::Completions) || (samples.running.is_some() && is_missing);
+
         // Work in mixed units has no usable value, which the audit must notice like work that stays at zero.
         let without_work = match (work, completions) {
             (IndicatorReading::Fresh(seconds), IndicatorReading::Fresh(jobs))
@@ -103,6 +106,9 @@ impl Checks {
             Samples { finished: samples.finished.or(without_work), ..samples },
             setting.pool.size * setting.concurrency,
         );
+
+        // After a stall, long jobs may be running. Without a gauge, they are the unfinished jobs that do not
+        // wait.
         let unfinished = self.progress.count_unfinished(samples);
         if let Some(jobs) = unfinished
             && samples.running.is_none()
@@ -114,15 +120,16 @@ impl Checks {
         if let IndicatorReading::Fresh(waiting) = backlog {
             self.watch_wait(to_float(waiting.low), demand, setting);
         }
+
         let estimate = self.estimate_running(samples, demand, setting);
-        let is_counted = samples.running.or(unfinished).is_some();
-        let mut pace = self.progress.pace(if is_counted { demand.running } else { estimate });
+        let is_running_counted = samples.running.or(unfinished).is_some();
+        let mut pace = self.progress.pace(if is_running_counted { demand.running } else { estimate });
         if samples.running.is_none() && !self.progress.has_lasting_backlog(demand.backlog) {
             // Jobs that are only believed to run are no reason to add workers.
             pace.busy_duration = 0.0;
             pace.is_stalled = false;
         }
-        if !is_counted && demand.backlog <= 0.0 {
+        if !is_running_counted && demand.backlog <= 0.0 {
             // While jobs waited, workers that had not started yet may have been counted as busy.
             demand.running = demand.running.min(estimate.max(2.0 * demand.fast_rate * demand.duration()));
         }
@@ -144,6 +151,7 @@ impl Checks {
             _ if self.is_count_frozen() => self.progress.interrupt(),
             // Rising work shows that jobs finish, whatever the count is.
             _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
+            // There is no new count.
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
                 self.progress.observe(samples.now, to_float(jobs.median), demand);
@@ -155,6 +163,7 @@ impl Checks {
                     self.progress.observe_silence(samples, demand, setting.pool.size * setting.concurrency);
                 }
             }
+            // The count is partial or unknown, so jobs may have finished unseen.
             IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
                 self.progress.interrupt();
             }
@@ -179,8 +188,10 @@ impl Checks {
             // The ages of the jobs are unknown, but each has a slot, so few should be waiting.
             (2.0 * waiting > demand.running).then_some(now + wait)
         } else {
+            // Jobs start in order. If more wait than arrived within the allowed wait, the oldest is late.
             (waiting >= demand.arrivals_since(now - wait) + 1.0).then_some(now)
         };
+        // Keep the earliest time for as long as the goal is missed without a break.
         self.late_since = late_from.map(|from| self.late_since.unwrap_or(from));
         let patience = MISSED_REACTIONS * demand.reaction_time(startup);
         self.keeps_missing = self.late_since.is_some_and(|since| now - since >= patience);

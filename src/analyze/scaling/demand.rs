@@ -182,12 +182,14 @@ impl Demand {
         self.sampled_at.is_none()
     }
 
-    /// Learns from a window. `ready` is the number of jobs that the ready workers can run at once.
+    /// Updates the job duration, the arrival rates and the number of running jobs from a window. `wait` is
+    /// the allowed wait, and `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
         let Samples { now, arrivals, is_partial, finished, backlog, .. } = samples;
         let previous_sample = if arrivals.is_some() { self.sampled_at.replace(now) } else { None };
         let passed = previous_sample.map(|before| now - before);
         self.interval = passed.filter(|seconds| *seconds > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
+
         if let Some((jobs, work)) = finished {
             // Just after the brake has changed, the finished jobs are of both kinds and would distort the
             // mean.
@@ -196,25 +198,32 @@ impl Demand {
                 self.add_finished(jobs, work);
             }
         }
+        // ANA-G2: until a job has finished, the time for which the first ones have run stands in for the
+        // duration.
         if !self.has_duration() && self.running > 0.0 && finished.is_some() {
             self.unfinished_for += passed.unwrap_or(0.0);
         }
+
         if let Some(jobs) = arrivals
             && let Some(passed) = passed
             && passed > 0.0
         {
+            // A partial count is only a lower bound, so it must not lower the rate.
             let jobs = if is_partial { jobs.max(self.slow_rate * passed) } else { jobs };
             self.add_arrivals(Cohort { from: now - passed, until: now, jobs }, wait);
         } else if let Some(jobs) = arrivals
             && self.measured == 0.0
             && backlog > 0.0
         {
+            // Jobs already wait, but no rate is measured yet. Guess the period that this first count covers.
             self.slow_rate = jobs / FIRST_INTERVAL;
             self.fast_rate = jobs / FIRST_INTERVAL;
         }
+
         let started = arrivals.unwrap_or(0.0) - (backlog - self.backlog);
         let earlier = self.decay_running(self.running, passed.unwrap_or(0.0), wait);
         let running = earlier + started - finished.map_or(0.0, |(jobs, _)| jobs);
+        // While jobs wait, every ready worker is assumed to be busy.
         let estimate = if backlog > 0.0 { ready } else { running.max(0.0).min(ready) };
         self.running = samples.running.unwrap_or(estimate);
         self.backlog = backlog;
@@ -235,10 +244,13 @@ impl Demand {
         running / (1.0 + passed / (8.0 * self.duration().max(wait)))
     }
 
+    /// Updates the variance and both arrival rates from the jobs in `new`, and records when they arrived.
+    /// `wait` is the allowed wait.
     fn add_arrivals(&mut self, new: Cohort, wait: f64) {
         let passed = new.until - new.from;
         let duration = self.duration();
         let measured_before = self.measured;
+        // The first measurement has no rate to deviate from.
         if measured_before > 0.0 {
             let error = new.jobs - self.slow_rate * passed;
             let weight = (passed / measured_before.min(VARIANCE_MEMORY)).min(1.0);
@@ -246,10 +258,13 @@ impl Demand {
         }
         for (rate, waits) in [(&mut self.slow_rate, SLOW_RATE_WAITS), (&mut self.fast_rate, FAST_RATE_WAITS)]
         {
+            // A short history shortens the time constant, so that the initial zero does not bias the rate.
             let time_constant = measured_before.min(waits * wait + duration);
             *rate += (new.jobs / passed - *rate) * passed / (passed + time_constant);
         }
         self.measured += passed;
+
+        // Merge short cohorts, and drop those older than the allowed wait, to keep the state small.
         if let Some(last) = self.cohorts.back_mut()
             && (new.until - last.from) * COHORTS_PER_WAIT <= wait
         {

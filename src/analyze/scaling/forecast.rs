@@ -97,42 +97,50 @@ impl Forecast<'_> {
 
     /// Returns a size that will be safe for some time if jobs arrive at `rate`.
     pub(super) fn sufficient_size(&self, rate: f64) -> f64 {
-        let time = DRAIN_HORIZON * (self.reaction_time() + self.setting.wait);
+        let drain_time = DRAIN_HORIZON * (self.reaction_time() + self.setting.wait);
         // The lulls of irregular arrivals work off a backlog by themselves, unless they have already failed to.
-        let lulls = if self.has_standing_backlog() {
+        let cleared_by_lulls = if self.has_standing_backlog() {
             0.0
         } else {
-            ARRIVAL_MARGIN * (self.demand.variance * time).sqrt()
+            ARRIVAL_MARGIN * (self.demand.variance * drain_time).sqrt()
         };
-        let for_backlog =
-            self.load((self.backlog - lulls) / time).min(self.backlog / self.setting.concurrency);
+        // Add the workers that clear the rest in time, but no more than one slot for each waiting job.
+        let for_backlog = self
+            .load((self.backlog - cleared_by_lulls) / drain_time)
+            .min(self.backlog / self.setting.concurrency);
         let draining = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
         let workers = self.workers_for(PLANNED_WAIT, HORIZON, rate, ARRIVAL_MARGIN).max(draining);
         round_up(workers).max(self.smallest_safe_size())
     }
 
     /// Returns the size at which each waiting job, and each job that arrives at `rate` within the horizon,
-    /// starts within `share` of the allowed wait (ANA-G3).
-    fn workers_for(&self, share: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
+    /// starts within `wait_fraction` of the allowed wait (ANA-G3). `horizon` is in the unit of [`HORIZON`],
+    /// and `margin` is in standard deviations of the arrivals.
+    fn workers_for(&self, wait_fraction: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
         let Setting { now, wait, startup, .. } = self.setting;
         let demand = self.demand;
+        // Estimates from a short history are unreliable, so aim for a shorter wait at first.
         let doubt = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
-        let allowed = wait * share / (1.0 + (doubt * doubt).min(MAX_DOUBT));
+        let allowed = wait * wait_fraction / (1.0 + (doubt * doubt).min(MAX_DOUBT));
+        // No deadline can be earlier than new workers could meet it.
         let soonest = PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval);
         // With the brake on, the waiting jobs are cheaper than those at full quality.
-        let discount = demand.cost_share();
+        let cost_fraction = demand.cost_share();
+
         let mut jobs_ahead = self.backlog;
         let mut workers = 0.0_f64;
         // Jobs start in the order of their arrival, so each cohort waits for all older jobs (ANA-G1).
         for cohort in demand.cohorts.iter().rev() {
             let deadline = cohort.from.midpoint(cohort.until) + allowed - now;
-            workers = workers.max(self.workers_to_start(jobs_ahead * discount, deadline.max(soonest)));
+            workers = workers.max(self.workers_to_start(jobs_ahead * cost_fraction, deadline.max(soonest)));
             jobs_ahead = (jobs_ahead - cohort.jobs).max(0.0);
         }
+
         let horizon_end = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
         let deviation = (demand.variance * (horizon_end - allowed).min(self.reaction_time())).sqrt();
-        let jobs = self.backlog * discount + rate * (horizon_end - allowed) + margin * deviation;
-        let for_late_jobs = self.workers_to_start(jobs_ahead * discount, soonest);
+        let jobs = self.backlog * cost_fraction + rate * (horizon_end - allowed) + margin * deviation;
+        // The jobs that remain are older than every cohort, so they are already late.
+        let for_late_jobs = self.workers_to_start(jobs_ahead * cost_fraction, soonest);
         let for_horizon = self.workers_to_start(jobs, horizon_end);
         workers.max(for_late_jobs).max(for_horizon)
     }
@@ -155,6 +163,8 @@ impl Forecast<'_> {
         let ready = [(busy, within * (duration / busy_duration)), (pool.ready() - busy, within + duration)];
         let groups = ready.into_iter().chain(starting);
         let starts_per_worker = |time: f64| (concurrency * time / duration).max(1e-9);
+
+        // Fill the existing groups in order. Whatever is left needs new workers, which must start up first.
         let mut workers = 0.0;
         for (count, time) in groups {
             if jobs_left <= count * starts_per_worker(time) {
@@ -171,12 +181,14 @@ impl Forecast<'_> {
     fn with_spare_workers(&self) -> f64 {
         let Setting { wait, is_braked, .. } = self.setting;
         let demand = self.demand;
+        // Only the part of the reaction time that exceeds the allowed wait needs workers in advance.
         let load =
             self.load(demand.slow_rate.max(demand.fast_rate)) * (1.0 - wait / self.reaction_time()).max(0.0);
         let for_long_jobs = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
         let spare = (for_long_jobs * (load / self.setting.concurrency).sqrt())
             .max(SPARE_FRACTION * load)
             .max(SPARE_WORKERS.min(load));
+        // With the brake on, the pool must grow just past the size at which the brake is released.
         let to_release =
             if is_braked { self.load(demand.fast_rate) / RELEASE_UTILIZATION + 0.02 } else { 0.0 };
         (load + spare).max(to_release)

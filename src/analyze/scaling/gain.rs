@@ -141,7 +141,8 @@ impl ScaleUpEvaluator {
         self.reference.or(self.calm).map_or(0.0, Period::throughput)
     }
 
-    /// Learns from the jobs that finished since the previous samples, whether or not others were waiting.
+    /// Adds `last`, the period since the previous samples, to the calm measurement, if the pool is steady and
+    /// has the workers that its load needs. It does not matter whether jobs were waiting.
     pub(super) fn observe_calm(&mut self, last: Period, pool: &Pool) {
         if self.was_enough && pool.starting.is_empty() && self.bottleneck.is_none() && !self.is_checking() {
             let extend = |calm: Period| {
@@ -182,6 +183,7 @@ impl ScaleUpEvaluator {
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
         self.was_enough = wanted <= pool.size;
         match self.check {
+            // A second comparison that takes too long no longer limits the pool.
             Check::Pause(suspicion) if now >= suspicion.expires_at => self.check = Check::None,
             Check::Trial(trial) if now >= trial.suspicion.expires_at => self.end_trial(trial, now),
             // The pool keeps up with its longer jobs, so it can measure a new calm period.
@@ -191,6 +193,8 @@ impl ScaleUpEvaluator {
             }
             Check::None | Check::Pause(_) | Check::Trial(_) | Check::Cooldown(_) => {}
         }
+
+        // A probe raises the limit on trial. None starts while a larger size is still being judged.
         let is_probe_due = self.larger_since.is_none()
             && self.bottleneck.is_some_and(|bottleneck| now >= bottleneck.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
@@ -202,7 +206,7 @@ impl ScaleUpEvaluator {
             && is_probe_due
         {
             let growth = if bottleneck.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
-            // A pool that may not shrink is tried from the size that it has.
+            // A pool that has not shrunk since the limit was set is probed from its actual size.
             let from = if pool.changed_at < bottleneck.rejected_at { pool.size } else { bottleneck.limit };
             bottleneck.limit = (from * growth).ceil();
             bottleneck.probe_at = now + probe_interval(startup);
@@ -215,7 +219,8 @@ impl ScaleUpEvaluator {
         limit.filter(|limit| wanted > *limit)
     }
 
-    /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
+    /// Judges whether added workers helped, by comparing `period` with an earlier measurement. `saturated`
+    /// means that jobs were waiting throughout. Otherwise the period can only show that workers helped.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
         if let Check::Trial(trial) = self.check {
             return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
@@ -224,7 +229,8 @@ impl ScaleUpEvaluator {
         // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
         let may_run_long_jobs = context.expects_long_jobs
             && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency;
-        // The pool may have reached its largest size before any measurement was complete.
+        // The pool may have reached its largest size before any measurement was complete. It then has no
+        // reference, and is compared with its last calm period.
         let is_stuck = saturated
             && !self.was_enough
             && self.bottleneck.is_none()
@@ -233,13 +239,15 @@ impl ScaleUpEvaluator {
         if is_stuck && let Some(calm) = self.collapsed_from(period) {
             return Judgement::Done(self.step_back(calm, period, COLLAPSE_GROWTH, context));
         }
-        let has_not_stepped_back =
+        // A pool that is still far above its limit cannot be compared with a reference from that limit.
+        let is_far_above_limit =
             self.bottleneck.is_some_and(|bottleneck| pool.size >= JUDGED_GROWTH * bottleneck.limit);
         if let Some(reference) = self.reference
-            && !has_not_stepped_back
+            && !is_far_above_limit
         {
             return self.compare(reference, period, saturated, context);
         }
+        // There is nothing to compare with, so this period becomes the reference if it is good enough.
         self.reference = (saturated && period.is_reliable()).then_some(period);
         Judgement::Done(None)
     }
@@ -248,12 +256,14 @@ impl ScaleUpEvaluator {
     fn conclude(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
         match trial.verdict(period) {
             Some(Verdict::Helped) => {
+                // Removing workers cost throughput, so there is no bottleneck.
                 self.end_trial(trial, context.now);
                 self.gain = Some(period.gain_per_worker(trial.crowded));
                 Judgement::Done(None)
             }
             Some(Verdict::DidNotHelp) => {
                 let before = trial.suspicion.before;
+                // Half of the workers did about as well, which confirms the bottleneck.
                 let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
                 // The jobs may have become shorter during the trial. The throughput then falls from the trial's.
                 if let Some(bottleneck) = &mut self.bottleneck {
@@ -268,6 +278,7 @@ impl ScaleUpEvaluator {
     /// Ends a second comparison whose measurements cannot be trusted. A trial that ends this way does not count.
     pub(super) fn abandon_check(&mut self, now: f64) {
         match self.check {
+            // A cooldown that has already ended lets the last trial be repeated at once.
             Check::Trial(Trial { is_last: true, .. }) => {
                 self.start_over();
                 self.check = Check::Cooldown(now);
@@ -301,8 +312,11 @@ impl ScaleUpEvaluator {
         let growth = reference.growth(period);
         self.larger_since = (requested_growth >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
         let are_new_workers_busy = growth >= JUDGED_GROWTH && self.larger_since.is_some();
-        // Probes that seem to help by chance would raise the limit further and further.
+        // Probes that seem to help by chance would raise the limit further and further, so a probe is
+        // measured until its result is clear or it has run for long.
         let is_long_probe = self.bottleneck.is_some() && period.jobs >= MAX_PROBE_JOBS * reference.jobs;
+
+        // The throughput rose enough. With a known bottleneck, the rise must also stand out from noise.
         if are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN {
             let may_be_chance = saturated
                 && self.bottleneck.is_some()
@@ -319,28 +333,34 @@ impl ScaleUpEvaluator {
         if let Check::Pause(Suspicion { before, .. }) = self.check {
             return Judgement::Done(self.compare_again(before, reference, period, context));
         }
-        let patience = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
+
+        // The added workers get a limited time to begin working.
+        let time_to_begin = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
         let is_overdue =
-            !are_new_workers_busy && self.larger_since.is_some_and(|since| now - since >= patience);
+            !are_new_workers_busy && self.larger_since.is_some_and(|since| now - since >= time_to_begin);
         if is_overdue && JUDGED_GROWTH * period.busy() > pool.size * concurrency {
             // The workers are all busy, so the reference already included the added ones.
             self.start_over();
             return Judgement::Done(None);
         } else if is_overdue {
-            return Judgement::Done(Some(self.reject(reference, period, None, context)));
+            let growth = None; // The added workers never began to work.
+            return Judgement::Done(Some(self.reject(reference, period, growth, context)));
         } else if !are_new_workers_busy {
             if period.is_reliable() {
                 self.follow(now, period, reference);
             }
             return Judgement::Done(None);
         }
+
+        // The new workers are busy, but gained too little. A known bottleneck needs less evidence for that.
         let significance = if self.bottleneck.is_some() { NOISE } else { SIGNIFICANCE };
         if reference.deviation(period, growth) > -significance && !is_long_probe {
             Judgement::Undecided
         } else if self.bottleneck.is_some() || !period.is_reliable() {
             Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
         } else {
-            let expires_at = now + patience + SUSPICION_DURATIONS * period.duration();
+            // The jobs may just have become longer, so only stop the growth until a second comparison.
+            let expires_at = now + time_to_begin + SUSPICION_DURATIONS * period.duration();
             self.check = Check::Pause(Suspicion { size: pool.size, before: reference, expires_at });
             self.reference = Some(period);
             Judgement::Done(None)
@@ -385,6 +405,7 @@ impl ScaleUpEvaluator {
     ) -> Option<Verdict> {
         let now = context.now;
         let pool = context.pool;
+        // The larger pool's measurement becomes the reference for the next increase.
         let workers = before.workers.max(1.0);
         self.start_over();
         self.gain = Some(before.gain_per_worker(period));
@@ -392,6 +413,7 @@ impl ScaleUpEvaluator {
         let workers = (workers * growth.max(period.throughput() / before.throughput())).min(pool.size);
         let reference = Period { workers, ..period };
         self.reference = reference.is_reliable().then_some(reference);
+        // With a bottleneck, this was a probe that helped, so schedule the next one.
         if let Some(bottleneck) = &mut self.bottleneck {
             bottleneck.failures = 0;
             // A partial gain shows that the pool is near its next bottleneck.
@@ -417,12 +439,14 @@ impl ScaleUpEvaluator {
     ) -> Option<Verdict> {
         let (_, limit) = self.best_size(before, period);
         let cooldown = if let Check::Cooldown(until) = self.check { Some(until) } else { None };
+        // A recent trial showed no bottleneck, so wait before trying again.
         if cooldown.is_some_and(|until| context.now < until) {
             return None;
         }
         let shrunk_by = context.now + patience(context.startup);
         let trial =
             Trial { is_last: cooldown.is_some(), ..Trial::new(before, period, shrunk_by, context.pool) };
+        // Long jobs look like a bottleneck at one size, so try half of the workers before removing more.
         if context.expects_long_jobs && self.bottleneck.is_none() && limit < trial.suspicion.size {
             self.start_over();
             self.check = Check::Trial(trial);
@@ -454,17 +478,20 @@ impl ScaleUpEvaluator {
         self.start_over();
         self.check = Check::None;
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
+        // Workers that never began may only be slow to start, so the next ones get twice the time.
         self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
+
         let failures = self.bottleneck.map_or(0, |bottleneck| bottleneck.failures.saturating_add(1));
         let drained_at = now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN);
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
-        let measured_at = drained_at + (1.5 * period.seconds_to_measure(limit)).min(patience(startup));
+        let remeasured_at = drained_at + (1.5 * period.seconds_to_measure(limit)).min(patience(startup));
         let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
+        // Keep the first crowded measurement, to check later whether the step back cost throughput.
         let was_crowded = growth.is_some() && self.bottleneck.is_none();
         self.bottleneck = Some(Bottleneck {
             best: limit,
             limit,
-            probe_at: measured_at.max(now + backoff),
+            probe_at: remeasured_at.max(now + backoff),
             have_started: growth.is_some(),
             rejected_at: now,
             drained_at,
@@ -472,36 +499,42 @@ impl ScaleUpEvaluator {
             failures,
             successes: 0,
         });
+        // The earlier measurement can stand for the new limit only if that is close to the earlier size.
         let is_comparable = throughput_ratio(before, period) < JUDGED_GROWTH;
         self.reference = is_comparable.then_some(Period { workers: limit, ..before });
         Verdict::DidNotHelp
     }
 
-    /// Handles a measurement without a noticeable number of new workers.
+    /// Updates the reference from a measurement without a noticeable number of new workers. Lifts the limit,
+    /// or brings the next probe forward, if the throughput calls for that.
     fn follow(&mut self, now: f64, period: Period, reference: Period) {
         let deviation = reference.deviation(period, 1.0);
+        // Added workers are beginning to work, and must not become part of their own reference.
         if reference.growth(period) > 1.05 && self.larger_since.is_some() {
             return;
         }
+        // A similar measurement extends the reference, and a different one replaces it.
         let is_alike = deviation.abs() < NOISE && period.workers >= 0.95 * reference.workers;
         let weight = if is_alike { (MAX_REFERENCE_SECONDS / reference.seconds).min(1.0) } else { 0.0 };
         let workers = period.workers.min(reference.workers);
         if period.workers <= 1.05 * reference.workers || period.busy() <= 1.05 * reference.busy() {
             self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
         }
+
         let Some(bottleneck) = &mut self.bottleneck else { return };
-        let Some(present) = self.reference else { return };
+        let Some(current_reference) = self.reference else { return };
         let did_help = |crowded: Period| {
-            let growth = present.growth(crowded);
+            let growth = current_reference.growth(crowded);
             growth >= JUDGED_GROWTH
-                && present.gain(crowded, growth) >= FULL_GAIN
-                && present.deviation(crowded, 1.0) >= NOISE
+                && current_reference.gain(crowded, growth) >= FULL_GAIN
+                && current_reference.deviation(crowded, 1.0) >= NOISE
         };
         if bottleneck.crowded.is_some_and(did_help) {
             // The throughput fell with the step back, so the jobs had become longer for another reason.
             self.bottleneck = None;
             self.calm = None;
         } else if deviation >= RISE_SIGNIFICANCE {
+            // The throughput rose at the same size, so the bottleneck may have gone.
             bottleneck.probe_at = now;
         }
     }

@@ -40,8 +40,8 @@ pub(super) struct GoalController {
 }
 
 impl GoalController {
-    /// Decides for a backlog between two bounds. Workers are added for the lower one and removed for the upper
-    /// one, and none are removed if there is no upper one.
+    /// Decides the pool's size and the brake for a backlog between `least` and `most`. Workers are added for
+    /// the lower bound and removed for the upper one, and none are removed if there is no upper one.
     pub(super) fn decide(&mut self, setting: Setting<'_>, least: f64, most: Option<f64>) -> Decision {
         let demand = &self.demand;
         let size = setting.pool.size;
@@ -49,8 +49,10 @@ impl GoalController {
         let high = Forecast { backlog: most.unwrap_or(least), ..low };
         let is_stalled = least > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
         let sufficient = size_to_keep(high, least, most, is_stalled);
+        // ANA-G6: the brake changes only if the whole range of the backlog calls for it.
         let brakes = if setting.is_braked { most.is_none() || !high.may_release() } else { low.must_brake() };
         let expected_wait = low.expected_wait();
+
         let is_short = low.smallest_safe_size() > size;
         // A pool that changes often keeps its workers for long, so adding some would be costly.
         let must_drain = low.has_standing_backlog()
@@ -58,11 +60,15 @@ impl GoalController {
             && setting.pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP
             && low.sufficient_size(low.lasting_rate()) > size;
         let grown = low.sufficient_size(demand.slow_rate + low.lasting_rise());
-        let needed = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
+        // ANA-G9: in a stall, the job duration is unknown, so every job gets a slot.
+        let stall_minimum = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
+
+        // ANA-G9: a pool with running jobs does not shrink below one more slot than they use.
         let running = setting.pace.map_or(0.0, |pace| pace.known_running);
         let with_free_slot =
             if running >= 0.5 { ((running.round() + 1.0) / setting.concurrency).ceil() } else { 0.0 };
         let kept = self.keep(setting, sufficient).max(with_free_slot);
+        // Small decreases are skipped, above all just after a change, to keep the number of changes low.
         let band = BAND / (1.0 + (setting.now - setting.pool.changed_at) / (BAND_MEMORY * setting.wait));
         let size = if is_short || must_drain {
             grown
@@ -71,7 +77,7 @@ impl GoalController {
         } else {
             size
         };
-        Decision { size: size.max(needed), brakes, expected_wait }
+        Decision { size: size.max(stall_minimum), brakes, expected_wait }
     }
 
     /// Asks for a slot for each running or waiting job. The bounds of their number are used as in [`Self::decide`].
@@ -92,11 +98,14 @@ impl GoalController {
     /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).
     fn keep(&mut self, setting: Setting<'_>, size: f64) -> f64 {
         let Setting { now, startup, pool, .. } = setting;
+        // A pool that has changed often keeps its workers for longer.
         let churn = pool.recent_changes / CHANGES_THAT_DOUBLE_KEEP;
         let period =
             (KEEP * startup.max(self.demand.interval) * (1.0 + churn * churn * churn * churn)).min(MAX_KEEP);
+        // The queue is a sliding maximum: its sizes fall from front to back.
         self.sufficient.retain(|(at, earlier)| *earlier > size && at + period >= now);
         let is_full = self.sufficient.len() >= MAX_KEPT_SIZES;
+        // Extending the life of the last, larger size errs on the side of keeping workers.
         if is_full && let Some((newest_at, _)) = self.sufficient.back_mut() {
             *newest_at = now;
         } else {
@@ -126,6 +135,7 @@ fn size_to_keep(high: Forecast<'_>, least: f64, most: Option<f64>, is_stalled: b
         sufficient = sufficient.max(workers_for_all_jobs(high).min(size));
     }
     let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
+    // Without an upper bound, enough history or a job duration, nothing shows that fewer workers suffice.
     let is_load_unknown =
         most.is_none() || demand.measured < setting.startup || (!demand.has_duration() && !is_idle);
     if is_load_unknown {

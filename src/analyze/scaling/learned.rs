@@ -83,6 +83,7 @@ impl Scaler {
         Some(UnixMillis::ZERO.plus(ModelTime::new(window).millis(since)))
     }
 
+    /// Returns what the scaler has measured about its pool, converted from the model's time to real time.
     pub(crate) fn learned(&self, window: Millis) -> LearnedScaling {
         let time = ModelTime::new(window);
         let learner = &self.state.learner;
@@ -105,6 +106,7 @@ impl Scaler {
             startup_measurements: learner.startup.map_or(0, |(_, count)| count),
             job_duration,
             gain_per_minute: learner.judge.gain.map(|gain| 60.0 * gain * time.speed()),
+            // Only a difference of a factor of 1.5 or more is worth showing.
             unexpected_concurrency: learner
                 .concurrency
                 .filter(|measured| !(1.0 / 1.5..1.5).contains(&(measured / assumed.concurrency))),
@@ -156,6 +158,7 @@ impl fmt::Display for LearnedScaling {
             )?;
         }
         match self.gain_per_minute {
+            // A smaller gain would be printed as 0.00.
             Some(gain) if gain < 0.005 => f.write_str("; the last added workers finished no extra jobs")?,
             Some(gain) => {
                 write!(f, "; each of the last added workers finished {gain:.2} extra jobs a minute")?;

@@ -84,12 +84,14 @@ impl Learner {
         *self = Self { sampled: self.sampled, judge: std::mem::take(&mut self.judge), ..Self::default() };
     }
 
+    /// Tracks a change of the pool's size by `change` workers, for measuring the start-up time.
     pub(super) fn record_change(&mut self, pool: &Pool, change: f64) {
         let increase = Increase { at: pool.changed_at, workers: change };
         match &mut self.growth {
+            // A decrease spoils the measurements in progress.
             _ if change < 0.0 => self.interrupt(),
             Some(growth) if growth.increases.len() < MAX_INCREASES => growth.increases.push(increase),
-            // A small increase is lost in the noise of the other workers.
+            // Start measuring only at a large increase of a steady pool. A small one is lost in the noise.
             None if pool.starting.len() == 1 && pool.size >= JUDGED_GROWTH * (pool.size - change) => {
                 let earlier_size = pool.size - change;
                 self.growth = Some(Growth { earlier_size, increases: vec![increase], extra_work: 0.0 });
@@ -120,28 +122,35 @@ impl Learner {
             expects_long_jobs: assumed.expects_long_jobs,
         };
         self.judge.observe_calm(last, pool);
+
         // With a short queue, the workers may have run out of jobs between the two samples.
         if backlog.min(earlier_backlog) < (jobs / 8.0).max(1.0) {
-            let judgement = self.judge.judge(last, false, context);
+            let saturated = false;
+            let judgement = self.judge.judge(last, saturated, context);
             self.start_over();
             self.sampled = Some((now, backlog, pool.ready()));
             return if let Judgement::Done(verdict) = judgement { verdict } else { None };
         }
+
         self.measure_startup(now, last, samples.has_running_work, assumed);
+        // Jobs of removed workers would inflate the smaller pool's throughput.
         if self.judge.is_draining(since, pool) {
             return None;
         }
         self.period = last.with_earlier(self.period, 1.0);
         let period = self.period;
-        let usual = self.judge.reference_throughput();
+        let reference_throughput = self.judge.reference_throughput();
         // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
         // look the same until they end.
-        let is_stalled = !assumed.expects_long_jobs && usual * period.seconds >= 10.0 * MIN_JOBS;
+        let is_stalled =
+            !assumed.expects_long_jobs && reference_throughput * period.seconds >= 10.0 * MIN_JOBS;
         let can_be_judged =
             period.is_reliable() || (is_stalled && period.jobs < MIN_JOBS) || self.judge.ends_trial(period);
         if !can_be_judged {
             return None;
         }
+
+        // In a steady pool with a queue, every worker is busy, which shows how many jobs each runs at once.
         let settled_at = pool.changed_at + 2.0 * (context.startup + period.duration());
         let is_steady =
             settled_at <= now - period.seconds && self.growth.is_none() && self.judge.larger_since.is_none();
@@ -150,7 +159,9 @@ impl Learner {
             self.concurrency =
                 Some((known + (period.busy() / pool.size - known) / 8.0).max(assumed.concurrency / 4.0));
         }
-        let Judgement::Done(verdict) = self.judge.judge(period, true, context) else { return None };
+
+        let saturated = true;
+        let Judgement::Done(verdict) = self.judge.judge(period, saturated, context) else { return None };
         self.period = Period::default();
         verdict
     }
@@ -166,26 +177,30 @@ impl Learner {
         // The earlier workers' unfinished jobs vary by about this much, in worker-seconds.
         let noise = duration * growth.earlier_size.sqrt()
             + 0.02 * growth.earlier_size * (now - growth.increases[0].at);
+        // Wait until the extra work stands out from that noise, but give up after the longest start-up time.
         if growth.extra_work < (added * MIN_SECONDS / 2.0).max(6.0 * noise) || jobs < 1.0 {
             self.growth.take_if(|growth| now - growth.increases[0].at > MAX_STARTUP);
             return;
         }
+
         // Find the time until which the increases account for the extra work, if they had started at once.
         let mut workers = 0.0;
-        let mut weighted = 0.0;
+        let mut weighted_request_times = 0.0;
         let mut until = now;
         for Increase { at, workers: more } in growth.increases.iter().copied() {
             if workers == 0.0 || at < until {
                 workers += more;
-                weighted += more * at;
-                until = (growth.extra_work + weighted) / workers;
+                weighted_request_times += more * at;
+                until = (growth.extra_work + weighted_request_times) / workers;
             }
         }
         self.growth = None;
         // A counter reports work when its job ends. That delay hides the start-up time of workers with long jobs.
         let measured = now - until - if has_running_work { 0.0 } else { 0.75 * duration };
+        // Discard a result that is clearly negative, or that long jobs make too imprecise.
         if measured > -duration && duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0 {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));
+            // The first measurement has half of the weight, and later ones down to a fifth.
             let weight = 1.0 / f64::from(count.min(3) + 2);
             self.startup = Some((known + (measured.max(0.0) - known) * weight, count.saturating_add(1)));
         }

@@ -109,6 +109,8 @@ struct Recommendation {
 }
 
 impl Scaler {
+    /// Creates the scaler for a policy with a capacity model or a goal. Returns `None` for any other
+    /// condition, or if the policy has no action.
     pub(crate) fn new(rules: Rules, policy: &Policy) -> Option<Self> {
         let model = if let Condition::Capacity(spec) = &policy.condition {
             Model::Capacity { detector: CapacityDetector::new(spec), startup: spec.lead }
@@ -169,12 +171,14 @@ impl Scaler {
             }
             (Model::Capacity { .. } | Model::Goal(_) | Model::CheckedGoal(..), _) => {}
         }
+        // The checks' state is valid only if each series still counts the same thing.
         if let (Model::CheckedGoal(_, checks), Some(old)) = (&mut self.model, other.model.checks())
             && checks.series == old.series
         {
             (**checks).clone_from(old);
         }
         if self.target == other.target {
+            // The last recommendation is dropped, because it came from the old settings.
             self.state = ScalerState { newest: None, ..other.state.clone() };
             if self.model.assumptions() != other.model.assumptions() {
                 self.relearn();
@@ -182,6 +186,7 @@ impl Scaler {
         }
     }
 
+    /// Drops the measurements in progress after windows whose data is missing or unreliable.
     pub(crate) fn handle_gap(&mut self) {
         self.state.learner.handle_gap();
         self.state.verdict = None;
@@ -192,6 +197,7 @@ impl Scaler {
             Model::Capacity { detector, .. } => detector.handle_gap(),
             Model::Goal(goal) | Model::CheckedGoal(goal, _) => {
                 goal.controller.demand.interrupt();
+                // Windows without new samples repeat this recommendation, which must not act on old data.
                 if let Some(newest) = &mut self.state.newest {
                     newest.keeps_size = true;
                     newest.brake = None;
@@ -206,6 +212,7 @@ impl Scaler {
         }
         match &self.model {
             Model::Capacity { detector, .. } => detector.not_ready_reason(),
+            // Such a goal asks for a slot for each job, so it needs no job duration.
             Model::CheckedGoal(_, checks) if checks.lacks_completions => None,
             Model::Goal(goal) | Model::CheckedGoal(goal, _) => {
                 let demand = &goal.controller.demand;
@@ -238,6 +245,8 @@ impl Scaler {
         self.state.newest?.brake.filter(|change| change.engages != self.state.is_braked)
     }
 
+    /// Learns from one window, and returns the recommended size as a symptom. If a bottleneck limits that
+    /// size, the symptom's `against` is the size that the load would need.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -247,6 +256,7 @@ impl Scaler {
         let now = time.at(moment.window_end());
         let assumed = self.model.assumed(time);
         self.observe_targets(now, assumed, input.targets)?;
+
         let jobs = JobReadings::new(
             self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series),
             &input,
@@ -256,6 +266,7 @@ impl Scaler {
             Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| input.reading(index)),
         };
         let samples = read_samples(now, readings, jobs, time);
+
         let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return None };
         let new_verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
         *verdict = new_verdict.map(|verdict| verdict == Verdict::Helped);
@@ -263,9 +274,11 @@ impl Scaler {
         let is_incomplete = |reading: IndicatorReading| {
             has_lost_samples(reading) || reading.value().is_some_and(Interval::is_unbounded)
         };
+        // ANA-L2: missing samples would understate the throughput, so its measurement restarts.
         if [work, completions, backlog].into_iter().any(is_incomplete) {
             learner.interrupt();
         }
+
         let new = if let Model::Capacity { detector, .. } = &mut self.model {
             let size = detector
                 .observe(moment, arrivals, WorkloadReadings { work, completions, backlog })?
@@ -274,6 +287,7 @@ impl Scaler {
         } else {
             self.pursue_goal(moment, samples, readings, jobs.running.and_then(|running| running.value()))?
         };
+
         let limit = self.size_limit(now, new.size.low.to_f64(), assumed);
         // A pause for a second measurement is not reported as a bottleneck.
         let has_bottleneck = limit.is_some() && self.state.learner.judge.bottleneck.is_some();
@@ -302,7 +316,7 @@ impl Scaler {
         learner.limit(now, wanted, pool, assumed).map(to_quantity)
     }
 
-    /// Records the pool's size and the brake's position.
+    /// Records the pool's size and the brake's position. Returns `None` if the size is unknown.
     fn observe_targets(&mut self, now: f64, assumed: Assumed, states: TargetStates<'_>) -> Option<()> {
         let size = f64::from(states(&self.target)?.numeric_value()?);
         let ScalerState { pool, learner, is_braked, .. } = &mut self.state;
@@ -315,6 +329,7 @@ impl Scaler {
             let is_on = brake.as_ref().is_some_and(|brake| {
                 states(&brake.target) == Some(DesiredState::Chosen { choice: brake.on })
             });
+            // The brake changes the cost of a job, so earlier measurements are no longer comparable.
             if std::mem::replace(is_braked, is_on) != is_on {
                 learner.start_over();
             }
@@ -333,6 +348,7 @@ impl Scaler {
     ) -> Option<Recommendation> {
         let [arrivals, work, completions, backlog] = readings;
         let time = ModelTime::new(moment.length);
+        // Without usable readings there is no recommendation. Lost samples also restart the measurements.
         let Some((samples, waiting)) = samples.zip(backlog.value()) else {
             if has_lost_samples(backlog) || [work, completions].contains(&IndicatorReading::Unknown) {
                 self.handle_gap();
@@ -355,12 +371,16 @@ impl Scaler {
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
         learn_demand(moment, &mut controller.demand, checks.as_deref_mut(), samples, readings, &mut setting);
+
         let current = Interval::point(to_quantity(pool.size));
+        // Decide only on a new sample of the backlog. Until then, repeat the previous decision.
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
             let previous = (*newest)?;
             let size = if previous.keeps_size { current } else { previous.size };
             return Some(Recommendation { size, ..previous });
         }
+
+        // Doubtful readings give the controller no upper bound, so that it removes no workers.
         let is_doubtful = waiting.is_unbounded()
             || running.is_some_and(Interval::is_unbounded)
             || checks.as_ref().is_some_and(|checks| checks.audit.has_doubts(samples.now));
@@ -376,14 +396,17 @@ impl Scaler {
                 !is_doubtful && !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
             controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)))
         };
-        let seconds = |model_seconds: f64| to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0);
-        // The first samples of cumulative counters are only baselines, and the next ones may come too late (ANA-G7).
+
+        let to_real_seconds =
+            |model_seconds: f64| to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0);
+        // ANA-G7: the first samples of cumulative counters are only baselines, and the next ones may come too
+        // late. So the pool grows once, by a limited factor, for the jobs that are waiting.
         let is_unbounded = |counter: &IndicatorReading| counter.value().is_some_and(Interval::is_unbounded);
         let are_baselines = [arrivals, work, completions].iter().all(is_unbounded)
             && !controller.demand.has_duration()
             && pool.recent_changes == 0.0;
-        let blind = (to_float(waiting.low) / setting.concurrency).floor().min(BLIND_GROWTH * pool.size);
-        let size = decision.size.max(if are_baselines { blind } else { 0.0 });
+        let first_guess = (to_float(waiting.low) / setting.concurrency).floor().min(BLIND_GROWTH * pool.size);
+        let size = decision.size.max(if are_baselines { first_guess } else { 0.0 });
         let size = Interval::point(to_quantity(size.min(MAX_WORKERS)));
         Some(Recommendation {
             at: moment.window_end(),
@@ -392,7 +415,7 @@ impl Scaler {
             keeps_size: size == current,
             brake: (brake.is_some() && decision.brakes != *is_braked).then(|| BrakeChange {
                 engages: decision.brakes,
-                waits: (seconds(decision.expected_wait), seconds(setting.wait)),
+                waits: (to_real_seconds(decision.expected_wait), to_real_seconds(setting.wait)),
             }),
         })
     }
@@ -409,6 +432,7 @@ fn learn_demand(
 ) {
     let WindowContext { rules, length, .. } = moment;
     let [arrivals, work, completions, backlog] = readings;
+    // ANA-G8: a counter that may only be between its first exports does not count as zero arrivals.
     if let IndicatorReading::NoSamples { since: Some(since), .. } = arrivals
         && rules.checks_goals()
         && demand.awaits_first_export(samples.now - ModelTime::new(length).at(since))
@@ -427,6 +451,7 @@ fn learn_demand(
         setting.wait,
         setting.pool.ready() * setting.concurrency,
     );
+    // Until a rate is measured, it is a guess from the first count, which may cover an outage.
     if let Some(checks) = checks.as_deref()
         && demand.measured == 0.0
     {
@@ -434,13 +459,16 @@ fn learn_demand(
     }
     let workload = WorkloadReadings { work, completions, backlog };
     setting.pace = checks.map(|checks| checks.observe(samples, workload, demand, *setting));
+
     // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
     let have_jobs_finished =
         completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
-    // A backlog outlasts its engine by a lookback, and then shows no running jobs.
+    // The last backlog value is held for a while after its engine stops, and then shows no running jobs.
     let has_stopped = [arrivals, completions]
         .iter()
         .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
+    // In both cases, from rules 4 on, drop the estimate of running jobs, whose age stands in for the
+    // duration.
     if rules.tracks_senders()
         && (have_jobs_finished || has_stopped)
         && !demand.has_duration()

@@ -40,6 +40,8 @@ impl Pool {
         self.recent_changes /= 1.0 + passed / CHANGE_MEMORY;
         self.starting.retain(|increase| increase.at + startup > now);
         if change != 0.0 {
+            // The exact time is unknown. Assume one plan delay after the previous window, but no earlier than
+            // one plan delay before now.
             self.changed_at = now.min(self.seen_at + PLAN_DELAY).max(now - PLAN_DELAY);
             self.recent_changes += 1.0;
         }

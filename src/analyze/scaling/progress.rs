@@ -68,42 +68,47 @@ impl Progress {
             self.overdue = 0.0;
             self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
         }
-        let Some((since, earlier)) = self.counted.replace((now, demand.running)) else { return };
+        // The first count only starts a period.
+        let Some((since, running_before)) = self.counted.replace((now, demand.running)) else { return };
         let seconds = now - since;
         self.backlog_age = if demand.backlog > 0.0 { self.backlog_age + seconds } else { 0.0 };
         // Jobs may have started at any time in between, so only the smaller number is certain.
-        let work = earlier.min(demand.running) * seconds;
+        let work = running_before.min(demand.running) * seconds;
         self.periods = [CountedPeriod { seconds, work, finished }, self.periods[0]];
+        // Nothing finished, so add the jobs that this much work should have completed.
         if let Some(duration) = self.expected_duration
             && finished <= 0.0
         {
             self.overdue += work / duration;
         }
+        // A stall may be due to long jobs, so keep count of the unfinished ones from now on.
         if self.is_stalled() && demand.backlog > 0.0 {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));
         }
     }
 
-    /// Records a sample of the backlog while the counter of finished jobs is silent.
+    /// Records a sample of the backlog while the counter of finished jobs is silent. Jobs that must have left
+    /// the pool count as finished, so that lost exports do not look like a stall.
     pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand, slots: f64) {
         // In a stall, the arrivals are still waiting or running. If many cannot be, the exports are probably lost.
-        let present = demand.backlog + slots;
-        let newest = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
+        let waiting_or_running = demand.backlog + slots;
+        let last_arrivals_at = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
         // Partial arrivals are completed with a guess, and those from before a stall say nothing about its end.
-        let recent = if samples.is_partial || self.is_stalled() {
+        let left_recently = if samples.is_partial || self.is_stalled() {
             0.0
         } else {
-            demand.arrivals_since(newest - ARRIVAL_SECONDS) - present
+            demand.arrivals_since(last_arrivals_at - ARRIVAL_SECONDS) - waiting_or_running
         };
         // The limit keeps a long loss from hiding a later stall.
-        let since_stall = self.unfinished.map_or(0.0, |(_, jobs)| (jobs - present).min(slots));
-        let gone = recent.max(since_stall);
-        let is_moving = self.lacks_export && gone > demand.backlog;
+        let left_since_stall =
+            self.unfinished.map_or(0.0, |(_, jobs)| (jobs - waiting_or_running).min(slots));
+        let jobs_left = left_recently.max(left_since_stall);
+        let are_exports_lost = self.lacks_export && jobs_left > demand.backlog;
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
         }
-        self.observe(samples.now, if is_moving { gone } else { 0.0 }, demand);
+        self.observe(samples.now, if are_exports_lost { jobs_left } else { 0.0 }, demand);
     }
 
     /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.
@@ -136,6 +141,7 @@ impl Progress {
     }
 
     pub(super) fn pace(&self, known_running: f64) -> Pace {
+        // A short period is noisy, so it is combined with the one before.
         let count = if self.periods[0].seconds < RECENT_SECONDS { 2 } else { 1 };
         let total = |part: fn(&CountedPeriod) -> f64| self.periods[..count].iter().map(part).sum::<f64>();
         Pace {

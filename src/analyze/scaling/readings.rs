@@ -83,7 +83,8 @@ pub(super) fn read_samples(
     let fresh = |reading| if let IndicatorReading::Fresh(value) = reading { Some(value) } else { None };
     let exact =
         |reading| fresh(reading).filter(|value| !value.is_unbounded()).map(|value| to_float(value.median));
-    // Many engines export a counter only while it increases. But if jobs still finish, its exporter may be down.
+    // Many engines export a counter only while it increases, so its silence can mean zero arrivals. But if
+    // jobs still finish, its exporter may be down.
     let is_silent = matches!(arrivals, IndicatorReading::NoSamples { since: Some(_), .. });
     let is_idle = is_silent
         && fresh(backlog).is_some()

@@ -53,6 +53,7 @@ impl Trial {
         if growth < JUDGED_GROWTH || period.seconds < self.crowded.duration() || period.jobs < MIN_JOBS {
             None
         } else if period.gain(self.crowded, growth) >= MIN_GAIN {
+            // Either verdict needs a difference that is larger than noise.
             (period.deviation(self.crowded, 1.0) >= NOISE).then_some(Verdict::Helped)
         } else {
             (period.deviation(self.crowded, growth) <= -NOISE).then_some(Verdict::DidNotHelp)

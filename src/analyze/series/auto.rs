@@ -95,6 +95,8 @@ impl AutoDetector {
         self.jumps.jump = None;
     }
 
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
     pub(super) fn is_valid(&self) -> bool {
         let JumpDetector {
             previous, trend, samples, mean_error, peaks, block_peak, scale, jump, steps, ..
@@ -162,6 +164,7 @@ impl Step {
     fn repeats(self, earlier: Self) -> bool {
         let age = self.at.since(earlier.at);
         let tolerance = SCHEDULE_TOLERANCE.as_millis();
+        // The age must be a whole number of days, give or take the tolerance.
         let is_on_time = (age.as_millis() + tolerance) % DAY.as_millis() <= 2 * tolerance;
         is_on_time
             && age > SCHEDULE_TOLERANCE
@@ -171,14 +174,16 @@ impl Step {
 }
 
 impl JumpDetector {
+    /// Scores how far the sample is from its forecast, and learns from it. `outlier` supplies the series'
+    /// level and the sensitivity.
     fn observe(&mut self, sample: SeriesSample, outlier: &Outlier) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let Some((at, previous)) = self.previous.replace((sample.at, value)) else {
             return DetectorVerdict::QUIET;
         };
         let interval = sample.at.since(at);
-        let earlier = std::mem::replace(&mut self.interval, interval);
-        if earlier > Millis::ZERO && interval > earlier.times(GAP_INTERVALS) {
+        let previous_interval = std::mem::replace(&mut self.interval, interval);
+        if previous_interval > Millis::ZERO && interval > previous_interval.times(GAP_INTERVALS) {
             self.trend = 0.0;
             self.jump = None;
             return DetectorVerdict::QUIET; // AUTO-5: a sample after a gap has no forecast.
@@ -187,6 +192,7 @@ impl JumpDetector {
         let forecast = previous + self.trend; // AUTO-1
         // The floor keeps the rounding errors of a perfectly regular series from becoming its scale.
         let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
+            // AUTO-3: the spikes of a spiky series vary more, so its threshold is higher.
             let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
             let scale = self.scale * spikiness;
             // AUTO-7: in a count of rare events, the scale is at least one event.
@@ -202,6 +208,8 @@ impl JumpDetector {
         } else {
             DetectorVerdict::QUIET
         };
+
+        // Track how often the series is almost zero, because that is then no outage (AUTO-8).
         let is_low = f64::from(u8::from(value <= OUTAGE_FRACTION * outlier.level()));
         self.outage_share +=
             (is_low - self.outage_share) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
@@ -219,33 +227,39 @@ impl JumpDetector {
         };
         if let Some(mut jump) = self.jump.take() {
             let Jump { expected, since, samples, size, is_scheduled, .. } = jump;
-            let lasting = verdict(expected, threshold / 2.0, since);
+            let against_old_level = verdict(expected, threshold / 2.0, since);
             // On a wave, the series recovers to another level than the one from before the jump.
             jump.remaining += value - forecast;
             let has_recovered = jump.remaining / size < RECOVERED_FRACTION;
-            if lasting.finding.is_some() && !has_recovered {
+            // The jump continues. If it lasts long enough, it is a step, which may be part of a schedule.
+            if against_old_level.finding.is_some() && !has_recovered {
                 if at.since(since) >= MIN_STEP_DURATION
                     && let Some(step) = jump.step.take()
                 {
                     self.remember(step);
                 }
                 jump.samples = MAX_RECOVERY_SAMPLES.min(samples + 1);
+                // Keep the jump while its recovery may still come, or while it may still become a step.
                 if samples < MAX_RECOVERY_SAMPLES || jump.step.is_some() {
                     self.jump = Some(jump);
                 }
             }
+            // AUTO-4: a jump is reported only for its first few samples.
             if samples < MAX_FINDING_SAMPLES && !is_scheduled && !has_recovered {
-                return lasting;
+                return against_old_level;
             }
+            // A move in the opposite direction is a recovery, unless it overshoots by a whole jump.
             let is_jump_back = (value - forecast) / size < 0.0 && jump.remaining / size > -1.0;
             if is_jump_back {
                 return DetectorVerdict::QUIET; // AUTO-4: a recovery is not reported.
             }
         }
+
         let new = verdict(forecast, threshold, at);
         if new.finding.is_none() {
             return new;
         }
+        // AUTO-6: a new jump is not reported if similar steps began at this time on earlier days.
         let step = Step { at, size: value - forecast, days: 1 };
         let similar_steps = self.steps.iter().filter(|earlier| step.repeats(**earlier));
         let days = similar_steps.map(|earlier| earlier.days).max().unwrap_or(0);
@@ -271,6 +285,8 @@ impl JumpDetector {
         self.steps.push_back(step);
     }
 
+    /// Updates the mean error, the trend and the scale. `error` is the sample's distance from its forecast,
+    /// and `change` its difference from the previous value.
     fn learn(&mut self, error: f64, change: f64) {
         // Limit the inputs, so that an incident does not distort the means.
         let limited = if self.scale > 0.0 { error.min(self.scale) } else { error };
@@ -287,7 +303,8 @@ impl JumpDetector {
             self.peaks[blocks % BLOCKS] = std::mem::take(&mut self.block_peak);
             let mut sorted = self.peaks;
             sorted.sort_unstable_by(|one, other| other.total_cmp(one));
-            self.scale = sorted[SCALE_RANK.min(blocks) - 1]; // AUTO-2
+            // AUTO-2: skipping the largest peaks keeps a few incidents from raising the scale.
+            self.scale = sorted[SCALE_RANK.min(blocks) - 1];
         }
     }
 }

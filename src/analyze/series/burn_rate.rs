@@ -125,6 +125,7 @@ impl BurnRate {
                     Some((strength, Anomaly::Burning { long: long_rate, short: short_rate, allowed, hours }));
             }
         }
+        // The samples do not cover any long window yet.
         let Some((strength, seen)) = worst else {
             return DetectorVerdict::QUIET;
         };
@@ -156,6 +157,7 @@ impl BurnWindow {
         Self { length: Millis::new(length_ms), newest: 0, slots: [BurnRateBucket::default(); BUFFER_LEN] }
     }
 
+    /// Adds the counts to the time slot that contains `at`, or to the newest slot if that is later.
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
         let slot_count = self.slots.len() as u64;
         // BURN-4: clear the slots that time has moved into, because they still hold older counts.

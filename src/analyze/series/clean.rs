@@ -77,6 +77,7 @@ impl CleanSamples {
         clean
     }
 
+    /// Generates the next value. The comments on [`CleanSeries`] describe each shape.
     fn next_value(&mut self) -> f64 {
         let noise = self.noise * self.next_gaussian();
         let index = self.next + self.phase;
@@ -85,6 +86,7 @@ impl CleanSamples {
             CleanSeries::Noisy => self.level + noise,
             CleanSeries::Trending => self.level + self.slope * to_f64(self.next) + noise,
             CleanSeries::Daily => self.level + 20.0 * daily_cycle(index) + noise,
+            // Five days in seven are weekdays.
             CleanSeries::Weekly if index / SAMPLES_PER_DAY % 7 < 5 => {
                 self.level + 20.0 * daily_cycle(index) + noise
             }
@@ -105,6 +107,7 @@ impl CleanSamples {
                     + self.noise * (tail * tail + 0.2 * self.next_uniform()) * (0.5 + self.next_uniform())
             }
             CleanSeries::Steps => {
+                // Pick one of four levels, on average once in 60 samples.
                 if self.next == 0 || self.next_uniform() < 1.0 / 60.0 {
                     self.memory = (4.0 * self.next_uniform()).trunc();
                 }
@@ -112,6 +115,7 @@ impl CleanSamples {
             }
             CleanSeries::Counts => {
                 let rate = 0.2 + 0.01 * self.level;
+                // Twenty rare trials approximate a Poisson count.
                 (0..20).map(|_| if self.next_uniform() < rate / 20.0 { 1.0 } else { 0.0 }).sum()
             }
             CleanSeries::Gaps => self.level + 20.0 * daily_cycle(index) + noise,

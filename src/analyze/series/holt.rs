@@ -63,11 +63,12 @@ impl Holt {
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);
+        // The first sample has no prediction, and only sets the level.
         if self.samples == 1 {
             self.level = value;
             return DetectorVerdict::QUIET;
         }
-        // HOLT-1.
+        // HOLT-1: the prediction extends the level by the trend.
         let predicted = self.level + self.trend;
         let error = value - predicted;
         // HOLT-3: the usual error is at least a millionth of the value.
@@ -82,6 +83,7 @@ impl Holt {
         if !is_warmed_up {
             return DetectorVerdict::QUIET;
         }
+        // HOLT-3: the error must also exceed the largest recent one, so that a pattern is not reported again.
         let strength = error.abs() / (ERROR_THRESHOLD_FACTOR * usual).max(PEAK_THRESHOLD_FACTOR * largest);
         DetectorVerdict::new(
             strength,

@@ -88,6 +88,7 @@ impl IncidentDetector {
         let value = sample.value.to_f64();
         let mean = self.novelty.long_mean();
         let novel = self.novelty.score_and_learn(sample);
+        // The first sample has no mean to be compared with.
         let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
         let (is_known, is_recurrence) = self.match_incidents(value);
@@ -110,6 +111,7 @@ impl IncidentDetector {
         let verdict = novel.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
             DetectorVerdict::new(strength / threshold_factor(self.sensitivity), explanation)
         });
+        // INCIDENTS-2: a repeated incident is no longer novel, but must still be reported.
         if is_recurrence && verdict.finding.is_none() {
             let seen = Anomaly::Surprise { value, predicted: mean, usual };
             return DetectorVerdict::new(RECURRENCE_STRENGTH, Explanation { seen, since: sample.at });

@@ -107,10 +107,12 @@ impl LevelShift {
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);
+        // The first sample only sets the level.
         if self.samples == 1 {
             self.level = value;
             return DetectorVerdict::QUIET;
         }
+        // If the history is linear, compare with its line, so that a trend is not a shift.
         let level = self.line.prediction().unwrap_or(self.level);
         self.line.push(value);
         let deviation = value - level;
@@ -121,6 +123,7 @@ impl LevelShift {
             self.usual_deviation += weight * (deviation.abs() - self.usual_deviation);
             return DetectorVerdict::QUIET;
         }
+        // The floor avoids a division by zero, and the clamp keeps one spike from counting as a shift.
         let usual_deviation = self.usual_deviation.max(1e-6 * (level.abs() + 1e-3));
         let scaled = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
         // SHIFT-2: one cumulative sum tracks upward shifts, and the other downward ones.

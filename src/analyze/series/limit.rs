@@ -93,6 +93,7 @@ impl LimitForecast {
         if self.samples <= WARM_UP_SAMPLES {
             return DetectorVerdict::QUIET;
         }
+        // There is no rising trend, so any run of findings ends.
         let Some((relative_level, hours)) = self.time_to_limit(value) else {
             self.found_since = None;
             return DetectorVerdict::QUIET;
@@ -171,6 +172,7 @@ impl RegressionSums {
         let value_variance = self.vv - self.v * self.v / self.w;
         let covariance = self.tv - self.t * self.v / self.w;
         let is_flat_or_falling = time_variance <= 0.0 || value_variance <= 0.0 || covariance <= 0.0;
+        // The line must explain at least half of the variance (R squared of 0.5).
         let fits_poorly = covariance * covariance < 0.5 * time_variance * value_variance;
         if is_flat_or_falling || fits_poorly {
             return None;

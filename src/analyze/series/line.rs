@@ -52,6 +52,7 @@ impl LinearTrend {
         self.fit.map(|fit| fit.start + fit.slope * count_to_f64(self.values))
     }
 
+    /// Adds a value, and fits the line again whenever a block is complete.
     pub(super) fn push(&mut self, value: f64) {
         self.values += 1;
         self.sum += value;
@@ -62,6 +63,7 @@ impl LinearTrend {
         self.means.push(self.sum / count_to_f64(self.block_size));
         self.sum = 0.0;
         self.values_in_block = 0;
+        // Merge neighbouring blocks, so that a bounded number of them covers the whole history.
         if self.means.len() == MAX_BLOCKS {
             self.means = self.means.chunks_exact(2).map(|pair| 0.5 * (pair[0] + pair[1])).collect();
             self.block_size *= 2;
@@ -84,6 +86,7 @@ impl LinearTrend {
             && fits
     }
 
+    /// Fits a least-squares line to the block means. Returns `None` if they are constant or it fits poorly.
     fn fit_line(&self) -> Option<LineFit> {
         let blocks = count_to_f64(self.means.len() as u64);
         let middle = (blocks - 1.0) / 2.0;
@@ -98,10 +101,12 @@ impl LinearTrend {
             x_squares += x * x;
             y_squares += y * y;
         }
+        // A line that is already accepted has a lower bar, so that the result does not flap.
         let min_r_squared = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
         if y_squares <= 0.0 || xy_products * xy_products < min_r_squared * x_squares * y_squares {
             return None;
         }
+        // Convert from blocks to single values. Each mean lies at the middle of its block.
         let block = count_to_f64(self.block_size);
         let slope = xy_products / x_squares / block;
         Some(LineFit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })

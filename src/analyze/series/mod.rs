@@ -223,11 +223,11 @@ impl SeriesDetector {
     /// Returns the reason why the detector cannot produce findings yet, if any. Returns `None` before the
     /// first sample.
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
-        let novelty =
+        let progress_of =
             |novelty: &Novelty| (novelty.sample_count(), novelty::WARM_UP_SAMPLES, novelty.is_constant());
-        let (samples, of, is_constant) = match self {
-            Self::Novelty(detector) => novelty(detector),
-            Self::Incidents(detector) => novelty(detector.novelty_detector()),
+        let (samples, needed, is_constant) = match self {
+            Self::Novelty(detector) => progress_of(detector),
+            Self::Incidents(detector) => progress_of(detector.novelty_detector()),
             Self::Outlier(detector) => (detector.sample_count(), outlier::WARM_UP_SAMPLES, false),
             Self::Auto(detector) => (detector.sample_count(), outlier::WARM_UP_SAMPLES, false),
             Self::LevelShift(detector) => (detector.sample_count(), level_shift::WARM_UP_SAMPLES, false),
@@ -235,13 +235,14 @@ impl SeriesDetector {
             Self::Stall(detector) | Self::Frozen(detector) => {
                 (detector.completion_count(), stall::WARM_UP_COMPLETIONS, false)
             }
+            // These detectors do not report their warm-up.
             Self::Holt(_) | Self::Range(_) | Self::BurnRate(_) => return None,
         };
         // Planning already reports a series that has no samples at all. However, a queue can be stalled from
         // the start, without any completion.
         let has_begun = samples > 0 || matches!(self, Self::Stall(stall) if stall.has_waiting_work());
-        if has_begun && samples < of {
-            Some(DetectorNotReady::Learning { samples, of })
+        if has_begun && samples < needed {
+            Some(DetectorNotReady::Learning { samples, of: needed })
         } else {
             (is_constant && samples > 0).then_some(DetectorNotReady::Constant)
         }
@@ -270,6 +271,7 @@ impl SeriesDetector {
             Self::Limit(detector) => detector.handle_gap(),
             Self::Auto(detector) => detector.handle_gap(),
             Self::Stall(detector) | Self::Frozen(detector) => detector.handle_gap(),
+            // These detectors keep no start time between samples that a gap would invalidate.
             Self::Novelty(_)
             | Self::Holt(_)
             | Self::Range(_)

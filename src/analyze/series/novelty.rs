@@ -196,31 +196,32 @@ impl Novelty {
     /// a multiple of the threshold, and an explanation.
     pub(super) fn score_and_learn(&mut self, sample: SeriesSample) -> Option<(f64, Explanation)> {
         let absolute = sample.value.to_f64();
-        let first = self.summary.map_or(absolute, |seen| seen.first);
+        // The detector stores all values relative to the first one.
+        let first = self.summary.map_or(absolute, |summary| summary.first);
         let value = absolute - first;
         let before = self.summary;
-        let seen = before.map_or(
+        let summary = before.map_or(
             RunningSummary { first, last: value, low: value, high: value, samples: 1 },
-            |seen| RunningSummary {
+            |summary| RunningSummary {
                 first,
                 last: value,
-                low: seen.low.min(value),
-                high: seen.high.max(value),
-                samples: seen.samples + 1,
+                low: summary.low.min(value),
+                high: summary.high.max(value),
+                samples: summary.samples + 1,
             },
         );
-        self.summary = Some(seen);
+        self.summary = Some(summary);
         self.step.push(before.map_or(0.0, |before| (value - before.last).abs()), STEP_AVERAGING_SAMPLES);
         self.long_window.push(value);
         self.alarm.decay();
         let trend_factor = self.trend_factor(value);
-        let before = before?;
+        let before = before?; // The first sample has nothing to be compared with.
 
         // NOVELTY-1: compare the value and the long-term mean with every earlier such pair.
         let mean = self.long_window.mean();
         let pair = value_mean_pair(value, mean);
         let distance = self.history.distance_to_nearest(pair);
-        let range = (seen.high - seen.low).max(1e-12);
+        let range = (summary.high - summary.low).max(1e-12);
         // NOVELTY-3: the first samples only train the detector.
         let is_warmed_up = before.samples >= WARM_UP_SAMPLES;
         let inputs = NoveltyInputs {
@@ -232,6 +233,7 @@ impl Novelty {
             mean: mean + first,
         };
         let found = if is_warmed_up { self.score(sample.at, inputs) } else { None };
+
         self.usual_distance.push(distance);
         self.peaks.push(distance);
         // NOVELTY-2: the delay keeps the start of an anomaly from making the rest of it look familiar.
@@ -243,6 +245,8 @@ impl Novelty {
         found
     }
 
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
     pub(super) fn is_valid(&self) -> bool {
         let Self {
             summary,
@@ -270,6 +274,8 @@ impl Novelty {
             && alarm.age.is_none_or(|age| age < MAX_COUNT)
     }
 
+    /// Returns the strength, as a multiple of the threshold, and an explanation if the sample raises an
+    /// alarm. An alarm starts a cooldown.
     fn score(&mut self, at: UnixMillis, inputs: NoveltyInputs) -> Option<(f64, Explanation)> {
         let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = inputs;
         // NOVELTY-4: the distance is scaled by how much the series usually varies.
@@ -297,11 +303,13 @@ impl Novelty {
             Some(predicted) => {
                 let error = (value - predicted).abs();
                 let usual = self.line_error.mean;
+                // The factor rises from 0 at four times the usual error to 1 at six times.
                 let factor = if usual > 0.0 { ((error / usual - 4.0) / 2.0).clamp(0.0, 1.0) } else { 1.0 };
                 self.line_error.push(error, LINE_AVERAGING_SAMPLES);
                 factor
             }
             None => {
+                // The history is not linear, so the strength is not reduced.
                 self.line_error = MovingMean::default();
                 1.0
             }

@@ -169,7 +169,9 @@ impl Outlier {
         // A value that is usual for its time of day is no outlier.
         let daily_cap = nearest.map_or(f64::INFINITY, |nearest| (value - nearest).abs() / usual);
         let strength = (distance / threshold).min(daily_cap);
+        // The explanation names the closer of the two expectations: the level, or this time of day.
         let predicted = nearest.filter(|nearest| (value - nearest).abs() < distance).unwrap_or(level);
+
         // OUTLIER-8: a frequently sampled series has many isolated spikes, so one alone must be larger.
         let is_alone = run_length == 0 && interval < SLOW_SAMPLING_INTERVAL;
         let reported = if is_alone {
@@ -177,6 +179,7 @@ impl Outlier {
         } else {
             strength
         };
+
         if strength < 1.0 {
             self.end_outlier_run();
             self.learn(sample.at, value);
@@ -197,6 +200,8 @@ impl Outlier {
         )
     }
 
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
     pub(super) fn is_valid(&self) -> bool {
         let Self {
             sensitivity: _,
@@ -210,25 +215,27 @@ impl Outlier {
             run: (run_length, run_peak),
             last_sample_at: _,
         } = self;
-        let is_day = |day: &HourlyRange| day.low.is_finite() && day.high.is_finite();
+        let is_finite_range = |day: &HourlyRange| day.low.is_finite() && day.high.is_finite();
         has_plausible_magnitude(*level)
             && *samples < MAX_COUNT
             && distances.len() <= MAX_DISTANCES
             && distances.iter().all(|distance| distance.is_finite())
             && has_plausible_magnitude(*median_distance)
             && is_plausible_non_negative(*usual_distance)
-            && hourly_ranges.iter().all(|days| days.len() <= HISTORY_DAYS && days.iter().all(is_day))
+            && hourly_ranges.iter().all(|days| days.len() <= HISTORY_DAYS && days.iter().all(is_finite_range))
             && largest.iter().copied().all(is_plausible_non_negative)
             && *run_length < OUTLIERS_UNTIL_NEW_NORMAL
             && is_plausible_non_negative(*run_peak)
     }
 
+    /// Updates the level, the recent distances and the hourly ranges from a normal value.
     fn learn(&mut self, at: UnixMillis, value: f64) {
         if self.samples == 0 {
             self.level = value;
         }
         self.samples += 1;
         let distance = value - self.level;
+        // Use a plain mean at first, so that the first value does not dominate.
         self.level += distance * LEVEL_SMOOTHING.max(1.0 / count_to_f64(self.samples));
         if self.distances.len() == MAX_DISTANCES {
             self.distances.pop_front();
@@ -237,6 +244,7 @@ impl Outlier {
             self.distances.reserve_exact(MAX_DISTANCES);
         }
         self.distances.push_back(to_f32(distance));
+        // This sorts all distances, so it does not run for every sample.
         if self.samples.is_multiple_of(RECOMPUTE_INTERVAL_SAMPLES) {
             self.update_usual_distance();
         }
@@ -251,10 +259,12 @@ impl Outlier {
         let tail = sorted.len() / TAIL_DIVISOR;
         let at = |index: usize| f64::from(sorted[index]);
         let middle = at(last / 2);
+        // Returns the larger distance from the median of the two values that are `index` from either end.
         let wider = |index: usize| (at(last - index) - middle).max(middle - at(index));
         self.median_distance = middle;
         self.usual_distance = wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0));
         if self.counts_rare_events() {
+            // OUTLIER-7: a single event must not be an outlier.
             self.usual_distance = self.usual_distance.max(1.0);
         }
     }
@@ -267,6 +277,8 @@ impl Outlier {
             && days().any(|day| day.high > 0.0)
     }
 
+    /// Extends today's range for this hour by `value`. A new day replaces the oldest one once the history is
+    /// full.
     fn record_hourly_range(&mut self, at: UnixMillis, value: f32) {
         let (hour, day) = hour_and_day(at);
         let days = &mut self.hourly_ranges[hour];

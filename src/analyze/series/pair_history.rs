@@ -60,13 +60,14 @@ impl PairHistory {
     /// Stores a (value, long-term mean) pair, unless a stored pair is already close to it. Close means within
     /// the history's resolution or within `floor`, whichever is larger.
     pub(super) fn add(&mut self, pair: ValueMeanPair, floor: f64) {
-        let grain = self.resolution.max(floor);
-        if is_near_any(&self.pairs, pair, grain) {
+        let min_distance = self.resolution.max(floor);
+        if is_near_any(&self.pairs, pair, min_distance) {
             return;
         }
         // Reserve the exact size, because doubling would exceed the memory bound for the state.
         self.pairs.reserve_exact(MAX_PAIRS - self.pairs.len());
         self.pairs.push(pair);
+        // When the history is full, coarsen the resolution and drop the pairs that are now too close.
         while self.pairs.len() >= MAX_PAIRS {
             self.resolution =
                 (self.resolution * COARSENING_FACTOR).max(floor).max(f64::from(f32::MIN_POSITIVE));

@@ -35,6 +35,8 @@ impl PeakDistances {
         self.largest[PEAK_COUNT - 1]
     }
 
+    /// Records one sample's distance. At the end of a block, stores the block's peak if it is among the
+    /// largest.
     pub(super) fn push(&mut self, distance: f64) {
         self.largest.iter_mut().for_each(|peak| *peak *= PEAK_DECAY);
         self.block_peak = (self.block_peak * PEAK_DECAY).max(distance);

@@ -20,6 +20,7 @@ impl MeanRingBuffer {
         Self { capacity, next: 0, values: Vec::new(), sum: 0.0 }
     }
 
+    /// Adds a value, which replaces the oldest one once the buffer is full.
     pub(super) fn push(&mut self, value: f64) {
         let capacity = self.capacity as usize;
         if self.values.len() < capacity {
@@ -35,12 +36,14 @@ impl MeanRingBuffer {
         self.next += 1;
         if self.next == self.capacity {
             self.next = 0;
+            // Recompute the sum on each lap, so that rounding errors do not accumulate.
             self.sum = self.values.iter().sum();
         }
     }
 
     pub(super) fn is_valid(&self, capacity: u32) -> bool {
         let is_full = self.values.len() == capacity as usize;
+        // `next` starts to move only once the buffer is full.
         let is_next_valid = if is_full {
             self.next < capacity
         } else {

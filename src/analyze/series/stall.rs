@@ -99,6 +99,7 @@ impl Stall {
     ) -> DetectorVerdict {
         let waited = self.waiting_since;
         match backlog {
+            // A queue without work is idle, not stalled.
             BacklogState::Empty => {
                 self.waiting_since = None;
                 return DetectorVerdict::QUIET;
@@ -120,7 +121,7 @@ impl Stall {
         if self.completions < WARM_UP_COMPLETIONS || self.usual_interval_s <= 0.0 {
             return DetectorVerdict::QUIET;
         }
-        // STALL-3.
+        // STALL-3: the strength compares this silence with the usual interval between completions.
         let seen = Anomaly::Stalled { silent, usual: self.usual_interval_s };
         DetectorVerdict::new(
             silent / (STALL_THRESHOLD_FACTOR * self.usual_interval_s),
@@ -134,9 +135,11 @@ impl Stall {
         let interval = self.completed.replace(now).map_or(0.0, |before| now.to_f64() - before.to_f64());
         let waited = self.waiting_since.map_or(0.0, |since| duration_to_seconds(at.since(since)));
         let usual = self.usual_interval_s;
+        // The interval may include idle time, so it may raise the usual interval only slowly.
         let growth =
             if self.completions < WARM_UP_COMPLETIONS { WARM_UP_GROWTH } else { 1.0 / INTERVAL_DECAY };
         let capped = interval.min(if usual > 0.0 { usual * growth } else { MAX_FIRST_INTERVAL_S });
+        // The time for which work was waiting has no idle part, so it counts in full.
         self.usual_interval_s = (usual * INTERVAL_DECAY).max(waited).max(capped);
         self.completions = self.completions.saturating_add(1);
         self.waiting_since = (backlog == BacklogState::Waiting).then_some(at);
