@@ -67,6 +67,7 @@ impl<'a> Calendars<'a> {
                 earliest_change = earliest_change.into_iter().chain(until).min();
             }
         }
+        // `is_during` is whether the policy may act during its calendar, or only outside it.
         if let Some(schedule) = schedule {
             let CalendarState { is_active, until } = self.calendar_state(&schedule.calendar)?;
             if is_active != schedule.is_during {

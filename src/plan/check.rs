@@ -150,9 +150,12 @@ pub fn check_with_context(plan: &Plan, context: &CheckContext<'_>) -> Result<(),
     let controls = policy.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
     let is_rollback = plan.reason == PlanReason::Rollback;
     let proposal = snapshot.restraints.proposals.due.iter().find(|proposal| proposal.id == plan.policy);
+    // A plan's author is a policy or a proposal. A plan with neither violates I15.
     let has_unknown_author = policy.is_none() && proposal.is_none();
     let from_proposer = proposal.filter(|proposal| proposal.is_from_proposer);
 
+    // The checks follow the order of the invariants in this module's documentation. A rollback is exempt from
+    // most limits, because it undoes harm and must not wait.
     let mut violations = Vec::new();
     let mut require = |holds: bool, violation: PlanViolation| {
         if !holds {
@@ -161,6 +164,7 @@ pub fn check_with_context(plan: &Plan, context: &CheckContext<'_>) -> Result<(),
     };
     require(identity_matches_snapshot(plan, snapshot), PlanViolation::Identity);
     let follows_newest_plan = plan.prev == state.newest_plan && plan.seq > state.newest_seq;
+    // I3: only a policy's ordinary plan must leave a valid earlier plan in place.
     let may_displace = is_rollback || proposal.is_some();
     require(
         follows_newest_plan && (may_displace || !displaces_valid_plan(plan, state, context)),
@@ -244,6 +248,7 @@ pub fn check_with_context(plan: &Plan, context: &CheckContext<'_>) -> Result<(),
     );
     let matches_proposal = match proposal {
         Some(proposal) => proposals::follows_proposal(plan, proposal, context),
+        // A plan must not claim to come from a proposal that does not exist.
         None => plan.reason != PlanReason::Proposal,
     };
     require(matches_proposal, PlanViolation::Proposal);

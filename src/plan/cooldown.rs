@@ -36,6 +36,8 @@ pub(crate) fn check_cooldowns(
     if failures >= MAX_CONSECUTIVE_FAILURES {
         return Err(HoldReason::KeepsFailing { times: failures });
     }
+
+    // Each failure doubles the policy's cooldown.
     let own_plans = state.recent_plans.iter().filter(|plan| plan.policy == policy.name);
     let cooldown = state.cooldown_with_jitter(action.cooldown.times(1 << failures), window, &target.id);
     if let Some(until) = cooldown_end(own_plans, cooldown)
@@ -50,7 +52,8 @@ pub(crate) fn check_cooldowns(
     if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
         return Err(HoldReason::Judging { by: judging.by });
     }
-    // PLAN-4: the end of a hold must not leave the target in a state that a calendar rules out.
+    // PLAN-4: from rules 4 on, a calendar's policy skips the target's cooldown after a proposal's hold ends.
+    // Otherwise the target would stay in a state that the calendar rules out.
     let follows_end_of_hold = state
         .recent_plans
         .last()
@@ -65,13 +68,15 @@ pub(crate) fn check_cooldowns(
     {
         return Err(HoldReason::TargetCooldown { until });
     }
-    let charged = || state.charged_plans(snapshot.genesis.rules);
-    check_hourly_limit(now, charged().map(|plan| plan.at), target.plans_per_hour)
+
+    let budgeted_plans = || state.charged_plans(snapshot.genesis.rules);
+    check_hourly_limit(now, budgeted_plans().map(|plan| plan.at), target.plans_per_hour)
         .map_err(|until| HoldReason::PlansPerHour { until })?;
     // PLAN-18: apply the policy's own hourly limit.
-    let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
-    let own = charged().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
-    check_hourly_limit(now, own, most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
+    let policy_limit = action.controls.plans_per_hour.unwrap_or(u32::MAX);
+    let own_plan_times = budgeted_plans().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
+    check_hourly_limit(now, own_plan_times, policy_limit)
+        .map_err(|until| HoldReason::PolicyPlansPerHour { until })
 }
 
 /// Returns when the cooldown after the newest of `plans` ends.
@@ -87,11 +92,11 @@ fn check_hourly_limit(
     logged: impl Iterator<Item = UnixMillis>,
     most: u32,
 ) -> Result<(), Option<UnixMillis>> {
-    let mut ends: Vec<UnixMillis> = logged.map(|at| at.plus(HOUR)).filter(|end| now < *end).collect();
-    ends.sort_unstable();
-    match ends.len().checked_sub(usize::try_from(most).unwrap_or(usize::MAX)) {
+    let mut expiry_times: Vec<UnixMillis> = logged.map(|at| at.plus(HOUR)).filter(|end| now < *end).collect();
+    expiry_times.sort_unstable();
+    match expiry_times.len().checked_sub(usize::try_from(most).unwrap_or(usize::MAX)) {
         None => Ok(()),
         // `surplus + 1` plans must age out of the hour before another one fits.
-        Some(surplus) => Err(ends.get(surplus).copied()),
+        Some(surplus) => Err(expiry_times.get(surplus).copied()),
     }
 }

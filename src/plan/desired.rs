@@ -39,6 +39,7 @@ pub(crate) struct ChangeContext<'a> {
 }
 
 impl<'a> ChangeContext<'a> {
+    /// Collects the inputs of a policy's change, and selects the bounds and the floor that apply to it.
     pub(crate) fn new(
         snapshot: &'a Snapshot<'_>,
         policy: &'a Policy,
@@ -50,12 +51,14 @@ impl<'a> ChangeContext<'a> {
         let rules = snapshot.genesis.rules;
         let mut bounds = snapshot.size_bounds(&action.target);
         let own_bound = if rules.calendars_set_bounds() { policy.calendar_bound() } else { None };
-        // A bound asks for nothing once the target is inside it.
+        // A policy that enforces a calendar's `min` must never lower the target, and one that enforces a
+        // `max` must never raise it. An extreme bound blocks that direction.
         match own_bound {
             Some(CalendarBound::Min(_)) => bounds.min = u32::MAX,
             Some(CalendarBound::Max(_)) => bounds.max = 0,
             None => {}
         }
+        // PLAN-41: the load's floor binds neither the policy that scales, a fallback, nor a calendar's bound.
         let is_exempt =
             action.change == ActionKind::Scale || reason == PlanReason::Fallback || own_bound.is_some();
         let floor = if is_exempt { None } else { snapshot.restraints.floors.get(&action.target) };
@@ -149,7 +152,7 @@ pub(crate) fn fallback_state(
             | ActionKind::ResumeManualPause,
             _,
         ) => {
-            return Err(HoldReason::WrongKind);
+            return Err(HoldReason::WrongKind); // These changes cannot be a fallback.
         }
     };
     let reached_goal = |plan: &&RecentPlan| {
@@ -265,11 +268,13 @@ fn step_toward_requested(
     // PLAN-46, PLAN-47: the amount may not leave the bounds of calendars and people, or move further from them.
     let min = min.max(context.bounds.min.min(amount));
     let max = max.min(context.bounds.max.max(amount));
+    // The target is already at or past the bound. A `min` of zero means that there is none.
     let is_blocked_by_min = wanted < current && context.bounds.min >= amount.max(1);
     let is_blocked_by_max = wanted > current && context.bounds.max <= amount;
     if is_blocked_by_min || is_blocked_by_max {
         return Err(HoldReason::Noop);
     }
+
     let (direction, limits) = match wanted.cmp(&current) {
         std::cmp::Ordering::Greater => (ChangeDirection::Up, &controls.up),
         std::cmp::Ordering::Less => (ChangeDirection::Down, &controls.down),
@@ -291,9 +296,12 @@ fn step_toward_requested(
         return Err(HoldReason::DeadBand { slots: limits.dead_band }); // PLAN-17
     }
     check_direction(direction, limits, context)?;
+
+    // Name the limit that reduced the change, for the report.
     let limit = if to == min || to == max {
         ChangeLimit::Bounds
     } else if reached == wanted {
+        // Only the load's floor makes `wanted` differ from `requested`.
         ChangeLimit::Load
     } else if hourly_budget < policy_step {
         ChangeLimit::SlotsPerHour
@@ -320,7 +328,8 @@ fn apply_capacity_floor(
     Ok(wanted)
 }
 
-/// Returns how many slots remain in the policy's hourly budget for this direction (PLAN-19).
+/// Returns how many slots remain in the policy's hourly budget for this direction (PLAN-19). Fails if none
+/// remain.
 fn remaining_hourly_slots(
     direction: ChangeDirection,
     limits: &DirectionLimits,
@@ -334,11 +343,12 @@ fn remaining_hourly_slots(
     let moved = this_hour().fold(0, |moved: u32, plan| moved.saturating_add(direction.distance_moved(plan)));
     match most.saturating_sub(moved) {
         0 => {
-            let oldest = this_hour()
+            // Budget becomes available again when the oldest of these plans is an hour old.
+            let frees_up_at = this_hour()
                 .filter(|plan| direction.distance_moved(plan) > 0)
                 .map(|plan| plan.at.plus(HOUR))
                 .min();
-            Err(HoldReason::SlotsPerHour { until: oldest })
+            Err(HoldReason::SlotsPerHour { until: frees_up_at })
         }
         left => Ok(left),
     }

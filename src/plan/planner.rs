@@ -78,6 +78,7 @@ pub fn plan_with_filter<'a>(
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
         snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
     });
+    // PLAN-10: an earlier finding matters only while its retry or notification is still due.
     let is_relevant = |finding: &&Finding| {
         let policy = || policies.get(finding.policy.as_deref()?);
         finding.window == snapshot.window
@@ -88,8 +89,10 @@ pub fn plan_with_filter<'a>(
     let findings: Vec<Finding> = findings.iter().filter(is_relevant).cloned().collect();
     // The closure shortens the lifetime to that of the findings.
     let complete = || -> &Snapshot<'_> { complete() };
+
     let mut cycle = CyclePlanner::new(snapshot, &complete, &findings);
     let mut planned = PlanningResult { plans: cycle.plan_proposals(keep), ..PlanningResult::default() };
+    // Policies are tried by priority, but reported in genesis order.
     let mut decisions = vec![None; snapshot.genesis.policies.len()];
     for (index, policy) in cycle.policies_by_priority() {
         let decision = match cycle.decide(index, policy) {
@@ -111,8 +114,8 @@ pub fn plan_with_filter<'a>(
         decisions[index] = Some(PolicyReport { policy: policy.name.clone(), decision });
     }
     planned.report.policies = decisions.into_iter().flatten().collect();
-    let names_evidence = !planned.plans.is_empty() || !planned.advice.is_empty();
-    if names_evidence
+    let needs_bundle = !planned.plans.is_empty() || !planned.advice.is_empty();
+    if needs_bundle
         && let Some((_, bundle)) = cycle.evidence.take()
         && bundle.len() <= MAX_BUNDLE_BYTES
     {

@@ -30,6 +30,7 @@ pub(super) fn is_within_blast_radius(
     if !group.allows(group.counts, Some(snapshot.genesis.parameters.changing_milli)) {
         return false;
     }
+    // Besides the cluster's limit, a policy's plan must meet that policy's own limits.
     if let Some(policy) = policy {
         let waiting = count_waiting_siblings(plan, policy, snapshot);
         if exceeds_pause_cap(plan, policy, pattern, snapshot)
@@ -38,6 +39,8 @@ pub(super) fn is_within_blast_radius(
             return false;
         }
     }
+    // From rules 4 on, the limit of every other policy for this target applies too. Those limits count zero
+    // waiting plans, because a plan that awaits approval counts only towards its own template.
     let is_proposal = policy.is_none();
     let Some(limiting_policies) = context.limiting.get(&plan.target) else { return true };
     limiting_policies.iter().all(|other| {
@@ -63,7 +66,7 @@ impl TargetGroup {
     fn allows(&self, counts: TargetCounts, limit_milli: Option<u32>) -> bool {
         let changing = counts.changing + self.added_by_plan;
         let fits_pattern = self.max_changing.is_none_or(|limit| changing <= u64::from(limit));
-        // No fraction forbids a single change.
+        // One change is always allowed, however small the fraction is.
         let fits_fraction = changing == 1
             || limit_milli.is_none_or(|milli| changing * 1000 <= u64::from(milli) * counts.total);
         fits_pattern && fits_fraction
@@ -81,12 +84,14 @@ impl TargetGroup {
     }
 }
 
-/// Counts the targets in the plan's group that are not changing yet, and for which a plan of the same template waits.
+/// Counts the other targets in the plan's group for which a plan of the same template awaits approval. From
+/// rules 4 on they count as changing, because operators may approve them all at once.
 fn count_waiting_siblings(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> u64 {
     let needs_approval = policy.action.as_ref().is_some_and(|action| action.controls.approvals.needed > 0);
     if !needs_approval || !snapshot.genesis.rules.limits_belong_to_targets() {
         return 0;
     }
+    // Only an instance of a template, named `template@target`, has siblings.
     let Some((template, _)) = policy.name.split_once('@') else { return 0 };
     let mut count = 0;
     for target in snapshot.awaiting.keys().filter(|target| **target != plan.target) {
@@ -110,10 +115,12 @@ fn exceeds_pause_cap(plan: &Plan, policy: &Policy, pattern: Option<&str>, snapsh
         return false;
     }
     let Some((template, _)) = policy.name.split_once('@') else { return false };
+    // A template has one cap for its listed targets, and one for the members of each pattern.
     let key = match pattern {
         Some(pattern) => format!("{template}@{pattern}"),
         None => template.to_owned(),
     };
+    // Once every target is counted as paused, this plan cannot add another one.
     snapshot
         .restraints
         .pauses

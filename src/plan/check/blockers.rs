@@ -27,6 +27,7 @@ pub(super) fn meets_approval_requirements(
     if approvals.needed < min_approvals {
         return false;
     }
+    // These plans do not wait for approvals, so they need no time for them.
     if plan.reason == PlanReason::Rollback || approvals.needed == 0 {
         return true;
     }
@@ -38,7 +39,8 @@ pub(super) fn meets_approval_requirements(
     expires_late_enough && is_evaluated_late_enough && !has_pending_plan
 }
 
-/// Checks I32 for the plan of `policy`, or of a proposal if there is none.
+/// Returns whether no halted template, answered event, manual change or backoff blocks the plan (I32).
+/// `policy` is `None` for a proposal's plan.
 pub(super) fn has_no_planning_blockers(
     plan: &Plan,
     policy: Option<&Policy>,
@@ -54,12 +56,14 @@ pub(super) fn has_no_planning_blockers(
             None => halts.contains_key(template),
         }
     });
+    // A policy does not respond to the same events twice. A fallback responds to missing data instead.
     let is_fallback = plan.reason == PlanReason::Fallback;
     let is_answered = !is_fallback && policy.is_some_and(|policy| answered.contains(&policy.name));
     if is_halted || is_answered {
         return false;
     }
     let Some(blockers) = targets.get(&plan.target) else { return true };
+    // Only a policy that opts in may undo a person's pause, and never while it lacks data.
     let may_undo_manual_pause = match policy {
         Some(policy) => {
             !is_fallback
@@ -68,6 +72,7 @@ pub(super) fn has_no_planning_blockers(
         // An operator's proposal may undo it, but a proposer's may not.
         None => !is_from_proposer,
     };
+    // A target is contested once something outside quorate has undone three plans.
     let is_contested = blockers.resets >= 3;
     let is_in_backoff = blockers.backoff_until.is_some_and(|until| snapshot.now < until);
     let is_in_manual_cooldown = blockers

@@ -17,6 +17,7 @@ use quorate_types::{Digest, Millis, TargetId};
 pub(super) fn displaces_valid_plan(plan: &Plan, state: &TargetState, context: &CheckContext<'_>) -> bool {
     let Some(last) = state.recent_plans.last() else { return false };
     let snapshot = context.snapshot;
+    // The rule exists from rules 4 on, and protects only a plan that can still be applied.
     if !snapshot.genesis.rules.budgets_count_changes() || !snapshot.awaiting.contains_key(&plan.target) {
         return false;
     }
@@ -33,6 +34,8 @@ pub(super) fn target_cooldown_has_passed(
     policy: Option<&Policy>,
     snapshot: &Snapshot<'_>,
 ) -> bool {
+    // From rules 4 on, the end of a proposal's hold must not leave the target in a state that a calendar
+    // rules out.
     let rollback = state.recent_plans.last().filter(|last| last.reason == PlanReason::Rollback);
     let is_exempt = snapshot.genesis.rules.restores_every_hold()
         && policy.is_some_and(|policy| policy.calendar_condition().is_some())
@@ -65,6 +68,8 @@ fn cooldown_has_passed(
     policy: Option<&str>,
     snapshot: &Snapshot<'_>,
 ) -> bool {
+    // The jitter is up to a quarter of the cooldown. The hash makes it unpredictable, but equal on all
+    // replicas.
     let hash = Digest::of_value(&(target.as_str(), state.newest_seq.number(), state.newest_plan));
     let [first_byte, ..] = *hash.as_bytes();
     let jitter_ms = cooldown.times(u64::from(first_byte)).as_millis() / 1024;
@@ -106,6 +111,7 @@ pub(super) fn is_within_policy_plan_limits(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let Some(action) = &policy.action else { return true };
+    // Four harmful plans in a row suspend a policy.
     let is_suspended = failures_in_a_row(policy, state) >= 4;
     let awaits_evaluation = state.judging.as_ref().is_some_and(|judging| judging.policy == policy.name);
     let plans_in_last_hour = count_plans_in_last_hour(state, Some(&policy.name), snapshot);
@@ -137,6 +143,7 @@ fn plans_that_count<'a>(state: &'a TargetState, snapshot: &Snapshot<'_>) -> Vec<
     let mut state_after = state.state;
     for logged in state.recent_plans.iter().rev() {
         let is_retry = matches!(logged.to, DesiredState::Retried { .. });
+        // A plan that was not applied had no effect if the state stayed the same. A retry always counts.
         let changed_nothing = !logged.applied && !is_retry && logged.from == state_after;
         if !(changed_nothing && snapshot.genesis.rules.budgets_count_changes()) {
             counted.push(logged);

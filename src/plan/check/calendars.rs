@@ -25,6 +25,7 @@ pub(super) fn is_cut_short_by_calendar(plan: &Plan, policy: &Policy, snapshot: &
 /// Returns whether the calendars allow the plan in every minute before it expires (I37).
 fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
     let governance = &snapshot.genesis.governance;
+    // The cap bounds the work for a plan that expires too late, which I12 rejects anyway.
     let last_valid_at = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(MAX_PLAN_LIFETIME));
     let minutes = plan.issued_at.as_millis() / 60_000..=last_valid_at.as_millis() / 60_000;
     // A calendar that is missing, or whose time zone offsets have run out, allows nothing.
@@ -34,9 +35,13 @@ fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>
             calendar.and_then(|calendar| calendar.contains(time)) == Some(must_be_in)
         })
     };
+    // A freeze does not block notifications.
     let is_notification = matches!(plan.desired, DesiredState::Told { .. });
     let avoids_freezes = is_notification
-        || governance.freezes_for(&plan.target).all(|(_, freeze)| holds_throughout(Some(freeze), false));
+        || governance.freezes_for(&plan.target).all(|(_, freeze)| {
+            let must_be_in = false;
+            holds_throughout(Some(freeze), must_be_in)
+        });
     let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
     avoids_freezes
         && schedule.is_none_or(|schedule| {

@@ -26,6 +26,7 @@ pub struct CheckContext<'a> {
 }
 
 impl<'a> CheckContext<'a> {
+    /// Indexes a complete snapshot and its findings.
     #[must_use]
     pub fn from_snapshot(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
         let policies = || snapshot.genesis.policies.iter();
@@ -82,6 +83,7 @@ pub(super) fn pattern_of<'a>(snapshot: &Snapshot<'a>, target: &TargetId) -> Opti
     snapshot.genesis.target(target)?.pattern()
 }
 
+/// Counts `targets`, and those of them that have a change in progress, by pattern.
 fn count_changing_targets<'a, 'b>(
     snapshot: &Snapshot<'a>,
     targets: impl Iterator<Item = &'b TargetId>,

@@ -38,9 +38,11 @@ pub(super) fn may_leave_shadow_mode(policy: &Policy, context: &CheckContext<'_>)
     if action.controls.mode == PolicyMode::Shadow {
         return false;
     }
+    // Only a plan above low risk needs a second owner's data to confirm its symptom.
     if action.risk == Risk::Low {
         return true;
     }
+    // Sources with an unknown owner never count as independent.
     let Some(policy_owners) = source_owners(policy, context) else { return false };
     let mut witnesses = action.witnesses.iter().filter_map(|name| context.by_name.get(name.as_str()));
     witnesses.any(|witness| {
@@ -75,6 +77,7 @@ fn source_owners<'a>(policy: &Policy, context: &CheckContext<'a>) -> Option<Vec<
     Some(owners)
 }
 
+/// Returns whether the symptom holds for every possible value, so that a plan may act on it.
 pub(super) const fn is_proven_symptom(symptom: Symptom) -> bool {
     match symptom {
         Symptom::Threshold

@@ -24,6 +24,7 @@ pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &Check
             .findings_for_policy(policy)
             .any(|finding| finding.window == snapshot.window && is_proven_symptom(finding.symptom))
     };
+    // A hold that has ended is undone by the reverse of the proposed change.
     let is_restoring = plan.reason == PlanReason::Rollback
         && matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now)
         && states == (change.to, change.from);
@@ -40,9 +41,11 @@ pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &Check
 pub(super) fn is_approved(proposal: &Proposal, target: &Target, snapshot: &Snapshot<'_>) -> bool {
     let governance = &snapshot.genesis.governance;
     let author = &proposal.author;
+    // A proposer's grant sets its own number of approvals, in place of the cluster's.
     let grant = if proposal.is_from_proposer { governance.proposer_by_key(author.keyid) } else { None };
     let needed = grant.map_or(governance.proposals.approvals, |(_, grant)| grant.approvals) as usize;
     let approvers = || proposal.approved_by.iter().filter(|party| party.keyid != author.keyid);
+    // Count each owner once if other owners must approve, and otherwise each operator.
     let given = if proposal.needs_other_owners {
         let other_owners = approvers().map(|party| &party.owner).filter(|owner| **owner != author.owner);
         other_owners.collect::<BTreeSet<_>>().len()
@@ -60,6 +63,7 @@ pub(super) fn is_within_grant(plan: &Plan, proposal: &Proposal, snapshot: &Snaps
         return false;
     };
     let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    // Each kind of change, with whether the plan makes it. The grant must list all that it makes.
     let uses = [
         (ChangeKind::Increase, added > 0),
         (ChangeKind::Decrease, taken > 0),
@@ -68,6 +72,7 @@ pub(super) fn is_within_grant(plan: &Plan, proposal: &Proposal, snapshot: &Snaps
         (ChangeKind::Choose, matches!(plan.desired, DesiredState::Chosen { .. })),
         (ChangeKind::Hold, proposal.change.hold.is_some()),
     ];
+    // Tests whether the proposal cites this policy's finding, or that of its instance for this target.
     let names = |policy: &String| {
         proposal
             .change

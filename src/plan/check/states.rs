@@ -25,6 +25,7 @@ pub(super) fn has_valid_expiry(plan: &Plan) -> bool {
         && plan.expires_at.since(plan.issued_at) <= MAX_PLAN_LIFETIME
 }
 
+/// Returns whether the plan carries exactly its target's limits, which the agent enforces again (I14).
 pub(super) fn limits_match_target(plan: &Plan, target: &Target) -> bool {
     match &target.kind {
         &TargetKind::Pool { min, max, max_step, initial: _ } => {
@@ -65,7 +66,8 @@ pub(super) fn changes_current_state(plan: &Plan, state: &TargetState) -> bool {
 
 /// Returns whether the plan's states and retry period are within the target's bounds (I7).
 pub(super) fn stays_within_bounds(plan: &Plan, target: &Target, snapshot: &Snapshot<'_>) -> bool {
-    // The `rollback` field equals the state from which the plan starts (I9).
+    // From rules 4 on, a rollback may start outside the bounds. Its `rollback` field is that starting state
+    // (I9).
     let may_start_outside = plan.reason == PlanReason::Rollback && snapshot.genesis.rules.derives_modes();
     is_within_bounds(plan.desired, &target.kind)
         && (is_within_bounds(plan.rollback, &target.kind) || may_start_outside)
@@ -173,6 +175,7 @@ pub(super) fn is_valid_rollback(
         && failed.back == plan.desired;
     let policy_allows_it = match controls.if_worse {
         IfWorse::Resume => true,
+        // From rules 3 on, a pause is undone only if the policy explicitly asks for that.
         IfWorse::Rollback => !ends_pause,
         IfWorse::Keep => false,
     };
@@ -206,6 +209,7 @@ pub(super) fn may_fall_back(
         (ActionKind::Pause, DesiredState::Paused {}) | (ActionKind::Resume, DesiredState::Running {}) => true,
         (_, _) => false,
     };
+    // A step limit may stop an amount short of the fallback value. Other states must be reached at once.
     let is_nearer = match (fallback.change, plan.preconditions.state, plan.desired) {
         (
             ActionKind::SetSlots(goal),
@@ -219,6 +223,7 @@ pub(super) fn may_fall_back(
         ) => (from < to && to <= goal) || (goal <= to && to < from),
         (_, _, _) => is_fallback_state(plan.desired),
     };
+    // A change to the target within an hour of a fallback is assumed to be deliberate.
     let fell_back_recently = state.recent_plans.iter().any(|logged| {
         logged.policy == policy.name
             && logged.reason == PlanReason::Fallback

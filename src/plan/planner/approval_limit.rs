@@ -28,6 +28,7 @@ impl ApprovalGroup {
             for (instance, index) in genesis.policies[template.places.clone()].iter().zip(&template.targets) {
                 let target = &genesis.targets[*index];
                 let is_busy = snapshot.targets.get(&target.id).is_some_and(|state| {
+                    // Only this template's own plan counts while it awaits approval.
                     let is_own = state.recent_plans.last().is_some_and(|plan| plan.policy == instance.name);
                     state.changing_until.is_some() || (is_own && snapshot.awaiting.contains_key(&target.id))
                 });
@@ -41,8 +42,9 @@ impl ApprovalGroup {
         groups
     }
 
-    /// Returns the number of other busy targets and the limit, if `target` must wait. `planned` lists the targets that
-    /// have a plan in this cycle.
+    /// Returns the number of other busy targets and the limit, if `target` must wait. `milli` is the
+    /// template's limit in thousandths of the group, and `planned` lists the targets that have a plan in this
+    /// cycle.
     pub(super) fn exceeded_limit<'a>(
         &self,
         milli: Option<u32>,
@@ -50,7 +52,7 @@ impl ApprovalGroup {
         planned: impl Iterator<Item = &'a TargetId>,
     ) -> Option<(usize, usize)> {
         let group_size = self.busy.len() + self.idle.len();
-        // No fraction forbids a single change.
+        // One change is always allowed, however small the fraction is.
         let template_limit = milli.map(|milli| (group_size * milli as usize / 1000).max(1));
         let limit = template_limit.into_iter().chain(self.max_changing).min()?;
         let newly_busy = planned.filter(|other| *other != target && self.idle.contains(*other)).count();

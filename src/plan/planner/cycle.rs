@@ -114,6 +114,7 @@ impl<'a> CyclePlanner<'a> {
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
     pub(super) fn mark_target_as_planned(&mut self, target: &TargetId, by: &'a Policy) {
         self.claimed_targets.insert(target.clone(), by);
+        // A notification changes nothing, so it does not count towards `changing_at_once`.
         if let Some(state) = self.snapshot.targets.get(target)
             && !is_notification_target(state)
             && let Some(index) = self.snapshot.genesis.target_index(target)
@@ -159,6 +160,7 @@ impl<'a> CyclePlanner<'a> {
     /// set (PLAN-15).
     pub(super) fn failed_plan(&self, policy: &Policy) -> Option<&'a FailedPlan> {
         let action = policy.action.as_ref()?;
+        // From rules 3 on, a pause is undone only if the policy explicitly asks for that with `Resume`.
         match action.controls.if_worse {
             IfWorse::Rollback
                 if action.change == ActionKind::Pause && self.snapshot.genesis.rules.protects_pauses() =>
@@ -171,6 +173,7 @@ impl<'a> CyclePlanner<'a> {
         let state = *self.with_failures.get(&action.target)?;
         let failed = state.failed.as_ref()?;
         let is_own = failed.policy == Digest::of_value(policy);
+        // A retry or a notification leaves no lasting state, and cannot be undone.
         let is_reversible = failed.back.is_persistent() && failed.back != failed.made;
         let is_still_in_effect = state.state == failed.made;
         (is_own && is_reversible && is_still_in_effect).then_some(failed)

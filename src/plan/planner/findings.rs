@@ -78,18 +78,20 @@ impl CyclePlanner<'_> {
         }
     }
 
+    /// Explains for the report why the policy at `index` has no finding.
     fn reason_for_no_finding(&self, index: usize, policy: &Policy) -> QuietReason {
         if let Condition::Expression { expression, .. } = &policy.condition {
             return self.expression_no_finding_reason(index, expression);
         }
         let needs_interval = policy.condition.watches_silence();
         let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
-        // A target that has never succeeded can still be failing.
+        // A `failing` condition needs only its series of failures, because a target may never have succeeded.
         let needed =
             if matches!(policy.condition, Condition::Failing(_)) { &readings[..1] } else { &readings };
         if needed.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;
         }
+        // Silence can be judged only against a known sample interval.
         match self.snapshot.readings.get(index) {
             Some(IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 })
                 if needs_interval =>
@@ -110,12 +112,12 @@ impl CyclePlanner<'_> {
     fn expression_no_finding_reason(&self, index: usize, expression: &Expression) -> QuietReason {
         let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
-        let found = |name: &str| {
+        let symptom_truth = |name: &str| {
             Truth::from_finding(
                 self.findings_for_policy(name).find(|finding| finding.window == self.snapshot.window),
             )
         };
-        match expression.evaluate_final_value(&inputs, found) {
+        match expression.evaluate_final_value(&inputs, symptom_truth) {
             StepValue::Unknown(step) => {
                 let part = expression
                     .format_subexpressions(|input| expression.names()[input].clone())
@@ -167,17 +169,18 @@ pub(super) fn needs_notification(finding: &Finding, policy: &Policy, snapshot: &
     let Some(action) = policy.action.as_ref().filter(|action| action.change == ActionKind::Notify) else {
         return false;
     };
-    // Each of these can suppress a notification on purpose.
+    // Each of these can suppress a notification on purpose, so it must not be sent later.
     let is_conditional = !action.witnesses.is_empty()
         || action.controls.approvals.needed > 0
         || action.controls.mode == PolicyMode::Shadow
         || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow)
         || genesis.governance.schedule_for(&policy.name).is_some()
         || policy.calendar_condition().is_some();
-    let sent = snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
+    let last_notified_since =
+        snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
     genesis.rules.remembers_notifications()
         && !is_conditional
         && finding.symptom.certainty() == Certainty::Proven
-        && sent != Some(finding.since)
+        && last_notified_since != Some(finding.since)
         && snapshot.now.since(finding.window.end_time(genesis.parameters.window)) < HOUR
 }

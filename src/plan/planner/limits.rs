@@ -14,7 +14,7 @@ use quorate_knowledge::windows::snapshot::{Contradiction, TargetState};
 
 impl<'a> CyclePlanner<'a> {
     /// Returns the action's target and its state, unless the target is stopped (PLAN-9) or the metrics
-    /// contradict its state (PLAN-26).
+    /// contradict its state (PLAN-26). Also fails while a proposal has the target.
     pub(super) fn find_actionable_target(
         &self,
         action: &PolicyAction,
@@ -66,6 +66,7 @@ impl<'a> CyclePlanner<'a> {
         action: &PolicyAction,
     ) -> Result<(), HoldReason> {
         if self.snapshot.targets.get(&action.target).is_some_and(is_notification_target) {
+            // A notification changes no target.
             return Ok(());
         }
         let genesis = self.snapshot.genesis;
@@ -82,6 +83,7 @@ impl<'a> CyclePlanner<'a> {
     /// Returns the number of other busy targets and the limit, if the template's waiting plans use that up (PLAN-44).
     fn exceeded_approval_limit(&self, policy: &Policy, action: &PolicyAction) -> Option<(usize, usize)> {
         let genesis = self.snapshot.genesis;
+        // Only plans that need approval wait, and they count only from rules 4 on.
         if action.controls.approvals.needed == 0 || !genesis.rules.limits_belong_to_targets() {
             return None;
         }
@@ -101,6 +103,7 @@ impl<'a> CyclePlanner<'a> {
         desired: DesiredState,
     ) -> Result<(), HoldReason> {
         let genesis = self.snapshot.genesis;
+        // Before rules 4, a new plan may replace any earlier one.
         if !genesis.rules.budgets_count_changes() {
             return Ok(());
         }
@@ -130,6 +133,7 @@ impl<'a> CyclePlanner<'a> {
     /// Checks that no other policy has already made a plan for the same target in this cycle (PLAN-1).
     pub(super) fn check_target_has_no_plan(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
         let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
+        // Work out for the report why the other policy was tried first.
         let winner = self.priority_key(first);
         let loser = self.priority_key(policy);
         let because = if loser.has_no_rollback && !winner.has_no_rollback {

@@ -77,19 +77,21 @@ impl CyclePlanner<'_> {
         self.check_nothing_is_pending(action, target, state)?;
         check_cooldowns(self.snapshot, policy, action, target, state)?;
         self.check_blast_radius(policy, action)?;
-        let start = ChangeContext::new(self.snapshot, policy, action, state, finding, reason);
+
+        let change_context = ChangeContext::new(self.snapshot, policy, action, state, finding, reason);
         let (desired, limited_by) = match reason {
-            PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
+            PlanReason::Fallback => fallback_state(action, &target.kind, change_context)?,
             PlanReason::Threshold
             | PlanReason::Absence
             | PlanReason::Capacity
             | PlanReason::Expression
             | PlanReason::Detector
             | PlanReason::Proposal
-            | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
+            | PlanReason::Rollback => desired_state(action, &target.kind, change_context)?,
         };
         restraint::check_restraints(self.snapshot, policy, action, target, desired, reason)?;
         self.check_is_no_repeat(target, state, desired)?;
+
         let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
         self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
         self.check_pause_cap(&plan, policy)?;
@@ -112,8 +114,9 @@ impl CyclePlanner<'_> {
             // PLAN-12: issue advice only if it differs from the pending advice.
             Some(why) => {
                 let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
-                let standing = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
-                if standing.is_some_and(|standing| standing.from == from && is_same_change(standing.to, to)) {
+                let pending = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
+                if pending.is_some_and(|pending| pending.from == from && is_same_change(pending.to, to)) {
+                    // The report still shows the advice, but there is no new document to sign.
                     Err(decision.into())
                 } else {
                     Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
@@ -139,6 +142,7 @@ impl CyclePlanner<'_> {
         }
     }
 
+    /// Builds the plan that takes the target from its current state to `desired`. Checks no limits.
     fn build_plan(
         &self,
         policy: &Policy,
@@ -156,6 +160,7 @@ impl CyclePlanner<'_> {
             | PlanReason::Detector
             | PlanReason::Expression
             | PlanReason::Fallback => action.controls.approvals.within,
+            // A rollback needs no approval, and a proposal was approved before it became a plan.
             PlanReason::Rollback | PlanReason::Proposal => Millis::ZERO,
         };
         Ok(Plan {

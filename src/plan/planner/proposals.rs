@@ -51,8 +51,9 @@ impl CyclePlanner<'_> {
         plans
     }
 
-    /// Builds the plan that makes an open proposal's change, or else the one that restores the earlier state. `index`
-    /// is the target's index in the genesis.
+    /// Builds the plan that makes an open proposal's change, or else the one that restores the earlier state.
+    /// `index` is the target's index in the genesis. Returns `None` if a limit or a calendar does not allow
+    /// the change now.
     fn plan_proposal(&self, proposal: &Proposal, index: usize) -> Option<Plan> {
         let snapshot = self.snapshot;
         let change = &proposal.change;
@@ -100,6 +101,7 @@ impl CyclePlanner<'_> {
             risk: Risk::Low,
             reason,
         };
+        // PLAN-40: restoring the earlier state is a rollback, which no freeze delays.
         if proposal.is_open() {
             self.calendars.restrict(&mut plan, None).ok()?;
         }

@@ -7,6 +7,7 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, UnixMillis};
 
+/// Returns what the policy's series must show by the time `by` for the plan to have helped.
 pub(super) fn build_plan_verification(
     policy: &Policy,
     reason: PlanReason,
@@ -17,6 +18,7 @@ pub(super) fn build_plan_verification(
         (PlanReason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Threshold { side: ThresholdSide::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
         (_, Condition::Threshold { side: ThresholdSide::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
+        // These conditions have no fixed bound to return to, so the series only has to be present.
         (
             _,
             Condition::Absence { .. }
@@ -31,10 +33,11 @@ pub(super) fn build_plan_verification(
         // A conservation policy has no action, so no plan needs this.
         (_, Condition::Conservation { .. }) => return Err(PolicyDecision::Found.into()),
     };
+    let no_unit = "";
     Ok(PlanVerification {
         series: policy.indicator.selector.name.clone(),
         op,
-        value: DecimalValue::from_quantity_exact(bound, "").ok_or(HoldReason::Unrepresentable)?,
+        value: DecimalValue::from_quantity_exact(bound, no_unit).ok_or(HoldReason::Unrepresentable)?,
         by,
         otherwise: VerifyElse::Finding,
     })
