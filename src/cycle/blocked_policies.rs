@@ -56,7 +56,7 @@ pub fn list_blocked_policies(
     catalog: &Catalog,
 ) -> Vec<BlockedPolicy> {
     let genesis = cycle.state().genesis();
-    let learning = cycle.unready_detectors().map(|(policy, by, detail)| BlockedPolicy {
+    let not_ready = cycle.unready_detectors().map(|(policy, by, detail)| BlockedPolicy {
         policy: policy.to_owned(),
         by,
         detail,
@@ -66,9 +66,10 @@ pub fn list_blocked_policies(
         by: REASON_TEMPLATE_HALTED,
         detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
     });
-    let unseen = policies_without_data(report)
+    let without_data = policies_without_data(report)
         .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
     let at_maximum = report.policies.iter().enumerate().filter_map(|(index, line)| {
+        // A policy that wants more than the pool's `max` is reported as having nothing to change.
         if line.decision != (PolicyDecision::Held { why: HoldReason::Noop }) {
             return None;
         }
@@ -78,10 +79,10 @@ pub fn list_blocked_policies(
     });
     halted
         .chain(at_maximum)
-        .chain(unseen)
+        .chain(without_data)
         .chain(undecided_policies(genesis, visibility, catalog))
         .chain(repeatedly_failing_policies(cycle.state()))
-        .chain(learning)
+        .chain(not_ready)
         .collect()
 }
 
@@ -92,6 +93,7 @@ pub fn policies_without_data(report: &PlanningReport) -> impl Iterator<Item = Bl
     fn declared_name(line: &PolicyReport) -> &str {
         split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
     }
+    // The instances of a template are adjacent in the report.
     report.policies.chunk_by(|one, next| declared_name(one) == declared_name(next)).filter_map(|lines| {
         let (by, detail) = lines[0].decision.blocked_reason()?;
         let all_lack_data = lines
@@ -111,6 +113,7 @@ pub fn policies_with_stopped_series(
         let watches_silence = declared.condition.watches_silence();
         let reads_level =
             matches!(declared.indicator.statistic, Statistic::Last | Statistic::Min | Statistic::Max);
+        // Silence is normal for an event count, and is the very symptom of an absence policy.
         if !reads_level || watches_silence {
             return None;
         }
@@ -158,12 +161,13 @@ fn explain_missing_series(
     else {
         return status;
     };
+    // The first instance stands for all instances of a template.
     let index = indices.start;
     let Some(policy) = genesis.policies[indices].first() else { return status };
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    let mut unseen = indicators.zip(genesis.readings_for_policy(index, readings));
-    let Some((indicator, _)) =
-        unseen.find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
+    let mut indicator_readings = indicators.zip(genesis.readings_for_policy(index, readings));
+    let Some((indicator, _)) = indicator_readings
+        .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
     else {
         return status;
     };
@@ -172,6 +176,7 @@ fn explain_missing_series(
         MissingValueDiagnosis::Nothing => {
             status.detail = format!("no samples of its series {name} have been received");
         }
+        // An inactivity policy has no value until its counter first rises.
         MissingValueDiagnosis::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
             status.detail = format!("samples of {name} are arriving, but the value has not increased yet");
         }

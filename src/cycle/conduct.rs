@@ -33,9 +33,12 @@ impl Cycle {
         let newest = self.signing_records.newest_conduct_counts();
         let has_peers = self.committee.size().replicas() > 1;
         let is_already_signed = newest.is_some_and(|(newest, _)| window <= *newest);
+        // Sign nothing if the cluster does not track conduct, has no other replica, or has this window's
+        // statement.
         if self.state.conduct().is_none() || !has_peers || is_already_signed {
             return;
         }
+        // Totals must never decrease, so this process's counts are added to those signed before it started.
         let last_signed_totals = || newest.map(|(_, totals)| totals.clone()).unwrap_or_default();
         let mut totals = self.counts.before_start.get_or_insert_with(last_signed_totals).clone();
         let is_peer = |peer| peer != self.me && self.committee.key(peer).is_some();

@@ -137,11 +137,14 @@ impl CycleDriver {
             cycle.restore_signing_record(record); // DRIVER-1: replay must not contradict a signature.
         }
         let mut gate = SafetyGate::new(cycle.committee.size().quorum(), start.store_lag_max_blocks);
+        // A later epoch starts from the previous one's final state, which must then be fetched from the
+        // peers.
         if !start.has_checkpoint && cycle.committee.origin().is_some() {
             gate.await_state();
         }
         let parameters = cycle.state.genesis().parameters;
         let schedule = if let Some(SigningRecord::Report { window, .. }) = &start.previous_report {
+            // The epoch has just changed, so leave no window unreported.
             ReportSchedule::continue_after(*window, parameters)
         } else if start.follows_previous_epoch {
             // Start with the oldest window before its deadline. The monitor skips those that it has closed.
@@ -223,6 +226,7 @@ impl CycleDriver {
     pub fn handle_commit(&mut self, committed: &CommittedBlock) -> Option<DueCheckpoint> {
         let height = committed.block.height();
         self.lag.folded = Some(height);
+        // Skip the block while the initial state is missing, or once the epoch has ended.
         if !self.gate.may_fold() || self.ended.is_some() {
             return None;
         }
@@ -277,6 +281,8 @@ impl CycleDriver {
                 return Some(DriverOutput::CloseWindow(window));
             }
             self.tick = None;
+            // A signed time cannot be withdrawn, so nothing is signed while the clock or the journal is in
+            // doubt.
             if self.may_sign_time(now) {
                 self.cycle.run_periodic_work(now);
             } else {
@@ -376,6 +382,7 @@ impl CycleDriver {
                 CycleOutput::Alarm(alarm) => self.outputs.push_back(DriverOutput::Alarm(alarm)),
             }
         }
+        // Without a batch, there are no new records for the certificates to wait for.
         if batch.records.is_empty() && batch.endorsements.is_empty() && batch.commands.is_empty() {
             self.outputs.extend(certificates);
         } else {

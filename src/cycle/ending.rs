@@ -83,15 +83,16 @@ impl EpochEndProof {
     /// Extracts the end-of-epoch proof from a checkpoint record. Returns `None` unless the record holds the
     /// final checkpoint of its epoch, so an epoch's initial checkpoint gives `None` too.
     #[must_use]
-    pub fn from_checkpoint_record(base: &CheckpointRecord) -> Option<Self> {
-        if base.checkpoint.checkpoint().view == View::ZERO {
+    pub fn from_checkpoint_record(record: &CheckpointRecord) -> Option<Self> {
+        // An epoch's initial checkpoint has view zero, and holds the end of the previous epoch.
+        if record.checkpoint.checkpoint().view == View::ZERO {
             return None;
         }
-        let next = find_epoch_end_chunk(&base.snapshot)?;
-        let leaves: Vec<_> = base.snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
+        let next = find_epoch_end_chunk(&record.snapshot)?;
+        let leaves: Vec<_> = record.snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
         let proof = InclusionProof::build_for_leaf(&leaves, 0)?;
         let next = ProvenChunk { bytes: Arc::clone(next), proof };
-        Some(Self::Certified { last: Box::new(base.checkpoint.clone()), next })
+        Some(Self::Certified { last: Box::new(record.checkpoint.clone()), next })
     }
 
     /// Encodes the first chunk of an epoch's final state, which holds the envelope of the next root.
@@ -134,20 +135,25 @@ impl EpochEndProof {
     }
 }
 
+/// Verifies that `root`'s committee certified `last`, and that its state names a valid successor. Returns
+/// that successor.
 fn verify_certified_end(
     root: &VerifiedRoot,
     last: &StableCheckpoint,
-    next: &ProvenChunk,
+    next_chunk: &ProvenChunk,
 ) -> Result<VerifiedRoot, EpochEndProofError> {
     let committee = root.committee();
     let not_certified = |error| EpochEndProofError::NotCertified { epoch: committee.epoch(), error };
     let last = last.clone().verify(committee).map_err(not_certified)?;
     let checkpoint = last.get().checkpoint();
-    if !next.is_chunk_of(&checkpoint.state, 0) {
+    // The next root is always in the snapshot's first chunk.
+    if !next_chunk.is_chunk_of(&checkpoint.state, 0) {
         return Err(EpochEndProofError::NotAnEnd);
     }
-    let next = EpochEndProof::decode_next_root_chunk(&next.bytes).ok_or(EpochEndProofError::NotAnEnd)?;
-    let next = VerifiedRoot::verify_successor(root.as_predecessor(), &next)?;
+    let envelope =
+        EpochEndProof::decode_next_root_chunk(&next_chunk.bytes).ok_or(EpochEndProofError::NotAnEnd)?;
+    let next = VerifiedRoot::verify_successor(root.as_predecessor(), &envelope)?;
+    // CONS-E2: enough signers must stay, or the final state could be lost with the departing replicas.
     if !ContinuingMembers::from_committees(committee, next.committee())
         .have_enough_signatures(&last.get().certificate)
     {

@@ -32,7 +32,8 @@ impl Cycle {
             SubjectKind::Advice => self.state.has_policy(of),
         };
         if !is_known {
-            // Policies and targets change, and a peer may be ahead or behind.
+            // Policies can always change, and from rules 2 on so can targets. An honest peer that is ahead or
+            // behind may then name one that this replica does not have.
             let may_have_changed =
                 *kind == SubjectKind::Advice || self.state.genesis().rules.reconfigures_within_an_epoch();
             return if may_have_changed { Ok(()) } else { Err(EndorsementError::UnknownSubject(from)) };
@@ -58,6 +59,7 @@ impl Cycle {
     /// Signs a document and collects signatures for it. If this replica may not sign it, it collects only those of
     /// its peers.
     pub(crate) fn endorse(&mut self, subject: &EndorsementSubject, document_type: &str, body: Vec<u8>) {
+        // A cycle that only fills a database needs no certificates.
         if matches!(self.purpose, Purpose::Storing) {
             return;
         }
@@ -71,11 +73,13 @@ impl Cycle {
         }
         let derived = Digest::of(&body);
         match self.signing_records.signing_status(subject) {
+            // Signing a second document for one subject would be equivocation.
             SigningStatus::Endorsed(endorsed) if endorsed != derived => {
                 let alarm = CycleAlarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
                 self.outputs.push_back(CycleOutput::Alarm(alarm));
                 return self.collect_without_signing(subject, document_type, body);
             }
+            // Signing the same bytes again, as after a restart, is safe.
             SigningStatus::Endorsed(_) => {}
             SigningStatus::New => {
                 self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived });
@@ -99,6 +103,7 @@ impl Cycle {
         self.handle_certifications(output);
     }
 
+    /// Acts on the collector's events: new certificates, proof of misbehaviour, and disagreeing peers.
     pub(crate) fn handle_certifications(&mut self, output: Vec<CertificationEvent>) {
         for certification in output {
             match certification {
@@ -119,6 +124,7 @@ impl Cycle {
         }
     }
 
+    /// Outputs a newly certified document. A plan is also scheduled for submission to consensus.
     #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
     fn handle_certificate(&mut self, subject: EndorsementSubject, envelope: Envelope) {
         match subject.kind {
@@ -158,8 +164,8 @@ impl Cycle {
         });
     }
 
-    pub(crate) fn record_signature(&mut self, seal: SigningRecord) {
-        self.signing_records.insert(seal.clone());
-        self.outputs.push_back(CycleOutput::Seal(seal));
+    pub(crate) fn record_signature(&mut self, record: SigningRecord) {
+        self.signing_records.insert(record.clone());
+        self.outputs.push_back(CycleOutput::Seal(record));
     }
 }

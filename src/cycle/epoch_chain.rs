@@ -145,6 +145,7 @@ impl EpochChain {
         let is_earlier = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
         let rules = root.root().rules.and_then(Rules::from_number).unwrap_or(genesis.rules);
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
+        // The roots come newest first, so each parameter takes its value from the newest root that sets it.
         let parameters = roots
             .fold(EpochParameters::default(), |newer, root| newer.with_defaults_from(root.root().parameters));
         // A later epoch gets its policies from its initial state. The original policies may not be valid for

@@ -28,11 +28,13 @@ impl Cycle {
         }
         let mut folded = FoldedBlock { block: Arc::clone(block), changes: Vec::new(), bundles: Vec::new() };
         let first_new_output = self.outputs.len();
+        // Replicas often report identical bodies, which are then decoded only once.
         let mut bodies = BTreeMap::new();
         for command in block.payload().commands() {
             let body = bodies
                 .entry(command.body_digest())
                 .or_insert_with(|| SharedBody::with_digest(command.body(), command.body_digest()));
+            // A backtest does not encode its reports, so supply the summary that this body stands for.
             if let Purpose::Backtest(summaries) = &mut self.purpose
                 && let Some(summary) = summaries.remove(&body.digest())
             {
@@ -51,16 +53,19 @@ impl Cycle {
         self.outputs.insert(first_new_output, CycleOutput::Folded(folded));
     }
 
+    /// Applies one command and processes its changes. If it closes windows, runs a control cycle on the
+    /// newest.
     fn apply_command(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
         let applied = self.state.apply_in_block(head, body);
         let closed = self.state.newest_closed_window();
+        // Two different reports from one replica for one window prove that it misbehaved.
         if let Some(evidence) = self.reports.inspect_command(head, &applied.changes, closed, &self.committee)
         {
             self.submit_evidence(evidence);
         }
-        let newest = applied.newest_closed_window().map(MergedWindow::without_series);
+        let newly_closed = applied.newest_closed_window().map(MergedWindow::without_series);
         // The first control cycle of a block discards the vetoes of the previous block.
-        let is_first_cycle = newest.is_some()
+        let is_first_cycle = newly_closed.is_some()
             && !folded.changes.iter().any(|change| matches!(change, FoldChange::WindowClosed(_)));
         if is_first_cycle {
             self.vetoes.clear();
@@ -70,13 +75,14 @@ impl Cycle {
             findings = self.process_change(&change, findings, &mut folded.changes);
             folded.changes.push(change);
         }
-        if let Some(closed) = newest {
+        if let Some(closed) = newly_closed {
             self.derive_and_endorse_plans(&closed, findings, folded);
         }
     }
 
     /// Processes one change of the replicated state. It analyzes a window that closed or a range of skipped
-    /// windows, or signs a new head. Returns the findings of the newest window.
+    /// windows, or signs a new head. Returns the findings of the newest window. `findings` holds those so
+    /// far, which a closed window replaces.
     fn process_change(
         &mut self,
         change: &FoldChange,
@@ -101,12 +107,14 @@ impl Cycle {
                 findings
             }
             FoldChange::PoliciesChanged(change) => {
+                // `change.ran` holds the policies that were in force until now.
                 self.analyzer.change_policies(&change.ran, self.state.genesis());
                 self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
                 self.drop_obsolete_signing_records();
                 findings
             }
             FoldChange::EvidenceLogged(_) => {
+                // Forget the submitted evidence that the log has made redundant.
                 for accused in self.submitted_evidence.values_mut() {
                     accused.retain(|_, evidence| {
                         self.state.check_evidence_admissible(&evidence.offence()).is_ok()

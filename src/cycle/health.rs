@@ -70,6 +70,7 @@ impl WindowProgress {
     ) -> Millis {
         let Some(newest) = newest else { return self.closing_lag };
         let overdue = now.since(newest.next().end_time(parameters.window));
+        // The next window counts only once it is clearly later than the last one was.
         if overdue > self.closing_lag.plus(parameters.window) { overdue } else { self.closing_lag }
     }
 

@@ -206,8 +206,8 @@ impl Cycle {
 
     /// Restores a signing record from the journal after a restart. Restore all records before committing the
     /// first block, so that the replica never signs anything that conflicts with an earlier signature.
-    pub fn restore_signing_record(&mut self, seal: SigningRecord) {
-        self.signing_records.insert(seal);
+    pub fn restore_signing_record(&mut self, record: SigningRecord) {
+        self.signing_records.insert(record);
     }
 
     /// Returns all signing records that must survive a restart, in the form that

@@ -52,10 +52,11 @@ impl Cycle {
 
     /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
     /// FOLD-N2).
-    pub fn resubmit_report_in_new_epoch(&mut self, before: &SigningRecord, now: UnixMillis) {
-        let SigningRecord::Report { window, head, body } = before else { return };
+    pub fn resubmit_report_in_new_epoch(&mut self, previous_report: &SigningRecord, now: UnixMillis) {
+        let SigningRecord::Report { window, head, body } = previous_report else { return };
         let has_reported = self.signing_records.newest_reported_window().is_some();
         let is_closed = self.state.newest_closed_window().is_some_and(|closed| closed >= *window);
+        // The old report is obsolete once this epoch has a report, or the window has closed.
         if has_reported || is_closed {
             return;
         }
@@ -69,6 +70,7 @@ impl Cycle {
         }
     }
 
+    /// Signs a report, records the signature, and then submits the report to consensus.
     fn submit_report(&mut self, header: ReportHeader, body: Vec<u8>) {
         let ReportHeader { window, signed_at, .. } = header;
         let report = header.sign(&self.committee.domain(0), &self.key);
@@ -87,21 +89,24 @@ impl Cycle {
 /// carries. That form lists only sources that the current policies and targets name, because every replica
 /// has the same list of those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
+    // `sources` may have lost samples. For `unheard`, only a lack of samples proves nothing. The two `others`
+    // flags say the same of sources that are not listed, and `anything` covers every source.
     let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let rules = genesis.rules;
-    let known = genesis.named_sources();
+    let named_sources = genesis.named_sources();
     let only_named = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
-        sources.iter().filter(|source| known.contains(source)).cloned().collect()
+        sources.iter().filter(|source| named_sources.contains(source)).cloned().collect()
     };
     let to_unconfirmed = |sources: &BTreeSet<SourceId>, others: bool| {
         if sources.is_empty() && !others {
             UnconfirmedSources::Nobody
         } else {
-            UnconfirmedSources::from_sources(only_named(sources), &known, rules)
+            UnconfirmedSources::from_sources(only_named(sources), &named_sources, rules)
         }
     };
     if rules.partial_values_are_bounds() {
-        // MERGE-14: the samples that did arrive count, regardless of how the others were lost.
+        // MERGE-14: from rules 3 on, the samples that did arrive count as a lower bound, however the others
+        // were lost. So every kind of loss is reported as `unheard`.
         let unheard = if *anything {
             UnconfirmedSources::Anybody
         } else {
@@ -112,12 +117,14 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
     if *anything {
         return MissedSamples::Anything;
     }
+    // Under rules 1, a report can state only that nothing or anything was missed.
     if !rules.reports_name_missed_sources() {
         return if sources.is_empty() && !others { MissedSamples::Nothing } else { MissedSamples::Anything };
     }
     let named = only_named(sources);
     let misses_unnamed_sources = *others || named.len() < sources.len();
-    let unnamed = misses_unnamed_sources.then(|| Digest::of_value(&known));
+    // The digest identifies the list of named sources, and stands for every source outside it.
+    let unnamed = misses_unnamed_sources.then(|| Digest::of_value(&named_sources));
     MissedSamples::from_sources(MissedSources {
         named,
         unnamed,

@@ -32,15 +32,16 @@ impl PlanIdentity {
     }
 }
 
-/// Returns the repeated plans that exceed `limit`. The choice rotates with the cycle number, so all
-/// replicas make the same one, and every plan gets its turn.
+/// Returns the repeated plans that exceed `limit`. The choice rotates with the cycle number, so all replicas
+/// make the same one, and every plan gets its turn. A plan is repeated if both this cycle and the previous
+/// one derived it.
 fn plans_to_skip<'a>(
-    newest: &'a BTreeSet<PlanIdentity>,
+    current: &'a BTreeSet<PlanIdentity>,
     previous: &'a BTreeSet<PlanIdentity>,
     cycle: CycleNumber,
     limit: u64,
 ) -> BTreeSet<&'a PlanIdentity> {
-    let repeats = newest.intersection(previous);
+    let repeats = current.intersection(previous);
     let count = repeats.clone().count() as u64;
     let mut skipped = BTreeSet::new();
     for (turn, plan) in (cycle.number() * limit..).zip(repeats) {
@@ -70,12 +71,12 @@ impl Cycle {
         self.state.record_findings(&findings);
         let planned = self.run_planner(closed, &findings);
         let identities = planned.plans.iter().map(PlanIdentity::new).collect();
-        let previous = std::mem::replace(&mut self.newest_plans, identities);
+        let previous_plans = std::mem::replace(&mut self.newest_plans, identities);
         let mut plans = Vec::with_capacity(planned.plans.len());
-        let mut documents = Vec::with_capacity(planned.plans.len());
+        let mut to_endorse = Vec::with_capacity(planned.plans.len());
         // DRIVER-6: an overloaded replica signs only some of the repeated plans, so that it can catch up.
         let skipped = match self.repeat_limit {
-            Some(limit) => plans_to_skip(&self.newest_plans, &previous, closed.cycle, limit),
+            Some(limit) => plans_to_skip(&self.newest_plans, &previous_plans, closed.cycle, limit),
             None => BTreeSet::new(),
         };
         for plan in planned.plans {
@@ -85,10 +86,11 @@ impl Cycle {
             let is_skipped = skipped.contains(&PlanIdentity::new(&plan));
             plans.push((Digest::of(&body), plan));
             if !is_skipped {
-                documents.push((subject, body));
+                to_endorse.push((subject, body));
             }
         }
         let has_skipped = !skipped.is_empty();
+
         let bundles = Vec::from_iter(planned.bundles.into_iter().map(Arc::from));
         let bundle = bundles.first().cloned();
         folded.bundles.extend(bundles);
@@ -101,7 +103,8 @@ impl Cycle {
             plans,
             bundle,
         }));
-        for (subject, body) in documents {
+
+        for (subject, body) in to_endorse {
             self.endorse(&subject, PLAN_TYPE, body);
         }
         self.expect_endorsements(&planned.unsigned);
@@ -115,8 +118,9 @@ impl Cycle {
             // Otherwise the peers' endorsements of the skipped plans would look like disagreement.
             self.collector.forget_through_cycle(closed.cycle.number());
         }
-        let unfounded = self.collector.mark_plans_derived_through(closed.cycle.number());
-        self.handle_certifications(unfounded);
+        // All of this cycle's plans are now derived, so a peer that endorsed any other one disagrees.
+        let disagreements = self.collector.mark_plans_derived_through(closed.cycle.number());
+        self.handle_certifications(disagreements);
     }
 
     /// Accepts the peers' endorsements of vetoed plans, because a release without the veto signs them in good faith.
@@ -129,27 +133,28 @@ impl Cycle {
         }
     }
 
-    /// Copies the state of all targets only if the cycle needs it, which most cycles of a large fleet do not.
+    /// Runs the planner, with vetoes, on this window's findings and those that the analyzer remembers. It
+    /// copies the state of all targets only if it must, which most cycles of a large fleet avoid.
     fn run_planner(&self, closed: &MergedWindow, findings: &[Finding]) -> Planned {
         let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
-        let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
+        let all_findings: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let genesis = self.state.genesis();
-        let policies = known.iter().filter_map(|finding| genesis.policy(finding.policy.as_deref()?));
+        let policies = all_findings.iter().filter_map(|finding| genesis.policy(finding.policy.as_deref()?));
         let affected: BTreeSet<usize> =
             policies.filter_map(|policy| genesis.target_index(&policy.action.as_ref()?.target)).collect();
-        let snapshot = |is_wanted: &dyn Fn(usize) -> bool| {
+        let take_snapshot = |is_wanted: &dyn Fn(usize) -> bool| {
             let mut snapshot = self.state.partial_snapshot(closed, is_wanted);
             snapshot.restraints.floors = self.capacity_floors(snapshot.now);
             snapshot
         };
-        let complete = LazyCell::new(|| snapshot(&|_| true));
+        let complete = LazyCell::new(|| take_snapshot(&|_| true));
         let plan_from =
-            |snapshot: &_| plan_with_vetoes(VetoCheck::new(self, snapshot, &known), &|| &complete);
+            |snapshot: &_| plan_with_vetoes(VetoCheck::new(self, snapshot, &all_findings), &|| &complete);
         // A second snapshot of most targets would cost more than it saves.
         if 2 * affected.len() > genesis.targets.len() {
             return plan_from(&complete);
         }
-        let partial = snapshot(&|index| affected.contains(&index));
+        let partial = take_snapshot(&|index| affected.contains(&index));
         let planned = plan_from(&partial);
         debug_assert_eq!(planned, plan_from(&complete));
         planned

@@ -42,6 +42,7 @@ impl DoubleReportDetector {
                 FoldChange::Malformed | FoldChange::ReportRefused { why: ReportRefusal::BadSignature, .. }
             )
         };
+        // A forged header must not displace a replica's real one.
         if changes.iter().any(is_unverified) {
             return None;
         }

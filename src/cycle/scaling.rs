@@ -27,6 +27,7 @@ impl Cycle {
         let policy = genesis.policies.get(index)?;
         let target = genesis.target(acting_target(policy, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };
+        // A calendar may lower the maximum.
         let max = max.min(self.state.size_bounds(&target.id).max);
         // A person may have enlarged the pool beyond its `max`.
         let target_index = genesis.target_index(&target.id)?;
@@ -61,6 +62,7 @@ impl Cycle {
         };
         let mut floors = BTreeMap::<TargetId, CapacityFloor>::new();
         for (index, policy) in genesis.policies.iter().enumerate() {
+            // If several policies size one pool, the largest size applies.
             if let Some(action) = &policy.action
                 && let Some(slots) = self.analyzer.capacity_floor(index, now)
                 && shrinkable.contains(&action.target)

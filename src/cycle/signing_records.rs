@@ -109,6 +109,7 @@ impl EndorsementHistory {
 }
 
 impl SigningRecords {
+    /// Adds a record, which is either new or read back from the journal.
     pub(crate) fn insert(&mut self, record: SigningRecord) {
         match record {
             SigningRecord::Report { window, head, body } => {
@@ -129,6 +130,7 @@ impl SigningRecords {
         }
     }
 
+    /// Returns whether this replica has signed, or may have signed, a document with this subject.
     pub(crate) fn signing_status(&self, subject: &EndorsementSubject) -> SigningStatus {
         let history = self.endorsed.get(&(subject.kind, subject.of.clone()));
         match history.map_or(SigningStatus::New, |history| history.status(subject.number)) {

@@ -102,15 +102,17 @@ impl Cycle {
     ) -> Result<(), RestoreError> {
         let mut rest = snapshot;
         let next = take_next_root(&mut rest)?;
-        let end = &snapshot[..snapshot.len() - rest.len()];
+        let end_chunk = &snapshot[..snapshot.len() - rest.len()];
         // An epoch starts from the final state of the previous one.
         let is_initial_state = |origin| {
-            split_into_chunks(end, rest).is_ok_and(|chunks| chunks.id() == SnapshotId::from_origin(origin))
+            split_into_chunks(end_chunk, rest)
+                .is_ok_and(|chunks| chunks.id() == SnapshotId::from_origin(origin))
         };
         let state = match (&self.previous_root, next) {
-            (Some(before), _) if self.committee.origin().is_some_and(is_initial_state) => {
-                self.state.restore_from_previous_epoch_reusing(before, &mut rest, verified)?
+            (Some(previous_root), _) if self.committee.origin().is_some_and(is_initial_state) => {
+                self.state.restore_from_previous_epoch_reusing(previous_root, &mut rest, verified)?
             }
+            // Any other state that names a next root is the final state of this epoch.
             (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
             (_, None) => self.state.decode_state_reusing(&mut rest, verified)?,
         };
@@ -125,6 +127,8 @@ impl Cycle {
                 "the snapshot's analyzer state does not match the current policies",
             ));
         }
+
+        // Nothing can fail from here on. Discard what was derived from the old state.
         self.state = state;
         self.analyzer = analyzer;
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());

@@ -54,6 +54,8 @@ impl Cycle {
         self.submissions.retain(|_, submission| !state.is_plan_logged(&submission.target, submission.seq));
     }
 
+    /// Queues a certified plan for submission to consensus. Replicas take turns, so that usually only one
+    /// submits it.
     pub(crate) fn schedule_submission(
         &mut self,
         subject: EndorsementSubject,
@@ -83,29 +85,33 @@ impl Cycle {
         };
         self.last_certified = (*seq, self.clock);
         self.submissions.insert(subject, submission);
+        // Bound the queue by dropping the oldest plan.
         if self.submissions.len() > self.collector.capacity() {
             self.submissions.pop_first();
         }
+        // More plans wait for the next tick and go together, because each block with a plan costs a new head.
         if self.submissions.len() <= MAX_UNBATCHED_PLANS {
             self.submit_due_certificates();
         }
     }
 
+    /// Submits the certified plans for which this replica's turn has come, and drops those that are too old
+    /// to be logged.
     pub(crate) fn submit_due_certificates(&mut self) {
         let limit = self.state.genesis().parameters.activation_limit;
         let agreed = self.state.now().unwrap_or_default();
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));
-        // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
-        // busy. Duplicate submissions would slow every replica down.
+        // For the newest cycle, the wait starts at its last certificate. Until then, the replica whose turn
+        // it is may be just as busy as this one, and duplicate submissions would slow every replica down.
         let (last_cycle, last_certified_at) = self.last_certified;
         let now = self.clock;
-        let is_gathering = self.newest_plans.len() > MAX_UNBATCHED_PLANS
+        let is_collecting_batch = self.newest_plans.len() > MAX_UNBATCHED_PLANS
             && now.since(last_certified_at) < BATCH_QUIET_PERIOD;
         for submission in self.submissions.values_mut() {
             let wait_start =
                 if submission.seq == last_cycle { last_certified_at } else { submission.certified_at };
             let is_own_turn = wait_start.plus(submission.wait) <= now;
-            let waits_for_batch = is_gathering && now.since(submission.certified_at) < MAX_BATCH_DELAY;
+            let waits_for_batch = is_collecting_batch && now.since(submission.certified_at) < MAX_BATCH_DELAY;
             if is_own_turn
                 && !waits_for_batch
                 && let Some(envelope) = submission.envelope.take()

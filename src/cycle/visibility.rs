@@ -54,8 +54,11 @@ impl TelemetryProblemTracker {
         self.readings.clone_from(&closed.readings);
     }
 
+    /// Counts this window's differences between the replicas' telemetry, and forgets those that have ended.
     fn record_uneven_telemetry(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let current: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
+        // A source may not export in every window, so a difference stays for a while unless it has clearly
+        // ended.
         self.uneven.retain(|uneven, (_, last_seen)| {
             let has_reported = closed.reporters.iter().any(|(replica, _)| *replica == uneven.replica);
             let has_recovered = uneven.difference == TelemetryDifference::Missing
@@ -65,6 +68,7 @@ impl TelemetryProblemTracker {
             current.contains(uneven) || (is_recent && !has_recovered)
         });
         for uneven in current {
+            // The limit is needed because a faulty replica can invent sources.
             if self.uneven.len() < MAX_TRACKED_DIFFERENCES || self.uneven.contains_key(uneven) {
                 let (windows, last_seen) = self.uneven.entry(uneven.clone()).or_default();
                 *windows = windows.saturating_add(1);
@@ -73,6 +77,7 @@ impl TelemetryProblemTracker {
         }
     }
 
+    /// Updates for how many windows in a row each policy has been unable to evaluate its condition.
     fn record_undecided_policies(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let undecided = genesis.declarations().filter_map(|(declared, mut indices)| {
             // A conservation check gets no new data between exports, so such a window neither ends nor
@@ -153,6 +158,7 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         | Condition::Brake { .. }
         | Condition::Detection { .. }
         | Condition::Expression { .. } => {
+            // A quantile in a histogram's outermost bucket is unbounded even if no samples were lost.
             value.is_unbounded() && policy.indicator.statistic.quantile().is_none()
         }
         Condition::Failing(_) => straddles_threshold(policy, value),

@@ -62,6 +62,8 @@ impl SafetyGate {
         }
     }
 
+    /// Recomputes from the latest measurements whether the database lags, the clock is wrong, or signing is
+    /// unsafe.
     pub(crate) fn update_polled_blockers(&mut self, polled: &PolledConditions, clock_tolerance: Millis) {
         let lag = polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
         self.blockers.holds_plans = lag > self.store_lag_max;
@@ -131,7 +133,9 @@ impl SafetyGate {
 /// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the
 /// tolerance. Returns `None` while fewer than a quorum of clocks are known.
 fn excessive_clock_offset(peers_ahead_ms: &[i64], quorum: usize, tolerance: Millis) -> Option<i64> {
+    // This replica's own clock is ahead of itself by zero.
     let mut ahead = [peers_ahead_ms, &[0]].concat();
+    // A single clock has nothing to be compared with.
     if ahead.len() < quorum || ahead.len() < 2 {
         return None;
     }

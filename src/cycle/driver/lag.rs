@@ -39,10 +39,12 @@ impl FoldLag {
         }
         let (height, since) = *self.timed.get_or_insert((self.committed, now));
         let wait = now.since(since);
+        // The timed block is folded, so start timing the newest one.
         if folded >= height {
             self.timed = Some((self.committed, now));
             self.previous_wait = wait;
         }
+        // A timer that has just restarted would understate the lag.
         wait.max(self.previous_wait)
     }
 }

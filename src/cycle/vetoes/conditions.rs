@@ -87,7 +87,8 @@ impl<'a> VetoCheck<'a> {
     /// Returns the first veto that applies.
     pub(super) fn veto(&self, change: Change<'_>) -> Option<Veto> {
         let index = self.genesis.target_index(change.target)?;
-        let own = match (change.source, change.purpose) {
+        // A rollback returns early, because no shared limit may delay it.
+        let author_veto = match (change.source, change.purpose) {
             (PlanSource::Policy(policy), Purpose::Rollback) => {
                 return self.doubtful_resume(change, policy, index);
             }
@@ -101,9 +102,13 @@ impl<'a> VetoCheck<'a> {
             (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
             (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
         };
-        own.or_else(|| self.limits().veto(change, index)).or_else(|| self.resumed_at_cap(change, index))
+        author_veto
+            .or_else(|| self.limits().veto(change, index))
+            .or_else(|| self.resumed_at_cap(change, index))
     }
 
+    /// Returns the veto for a remedy's pause that fits its cap only because people have resumed other
+    /// targets.
     fn resumed_at_cap(&self, change: Change<'_>, index: usize) -> Option<Veto> {
         let PlanSource::Policy(policy) = change.source else { return None };
         // The fold lowers a count of failures in this situation (FOLD-R13), but cannot lower a gauge.
@@ -149,13 +154,15 @@ impl<'a> VetoCheck<'a> {
         }
         let view = self.state.target_view(index)?;
         let by_hand = view.restraints.changed_by_hand;
+        // A person who resumed the target despite this symptom must not be overruled for the same symptom.
         if change.to == PAUSED
             && let Some(at) = by_hand.max(proposed_resume(self.state, change.target))
             && self.finding_of(policy)?.since <= at
         {
             return Some(Veto::ResumedByPerson { at });
         }
-        // A plan that needs approval is applied long after it was logged.
+        // A plan that needs approval is applied long after it was logged, so use the agent's observation if
+        // later.
         let by_plan =
             last_applied_plan(self.state.target(index)?).map(|logged| logged.max(view.observed_at()));
         let changed_at = by_hand.max(by_plan)?;
@@ -184,6 +191,7 @@ impl<'a> VetoCheck<'a> {
         let learned = self.cycle.learned_scaling(index)?;
         // Many engines export a counter only while it rises, so the silence of an idle pool says nothing.
         let was_busy = self.cycle.analyzer.waiting_since(index).is_some_and(|since| since < ended);
+        // In both cases the goal asks for a slot for each job, although the jobs may be finishing unseen.
         let assumes_stall = learned.is_stalled || learned.lacks_completions && was_busy;
         assumes_stall.then_some(Veto::MissingCompletions)
     }
@@ -193,6 +201,7 @@ impl<'a> VetoCheck<'a> {
         if change.to != RUNNING {
             return None;
         }
+        // A calendar must not end a pause for which a person was paged.
         if policy.calendar_condition().is_some()
             && let Some(pauser) = self.pausing_policy(change.target, index)
             && pauser.calendar_condition().is_none()
@@ -202,7 +211,8 @@ impl<'a> VetoCheck<'a> {
         }
         let may_undo_manual_pause = policy.action.as_ref()?.change == ActionKind::ResumeManualPause
             && change.purpose != Purpose::Fallback;
-        // Only a recovery lets the cycle number leap this far (FOLD-N8).
+        // Only a recovery lets the cycle number leap this far (FOLD-N8). A person may have renewed the pause
+        // in the history that the recovery lost.
         let paused_in = self.state.newest_plan(change.target)?.document().seq;
         let cycles_since_pause = self.snapshot.cycle.number().saturating_sub(paused_in.number());
         (!may_undo_manual_pause && cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET)
@@ -219,7 +229,8 @@ impl<'a> VetoCheck<'a> {
     }
 }
 
-/// Returns the veto that would delay the end of a proposal's hold now.
+/// Returns the veto that would delay the end of a proposal's hold now. It applies if that end would resume a
+/// target that a calendar's policy currently wants paused.
 #[must_use]
 pub fn veto_of_rollback(state: &ReplicatedState, proposal: &Proposal) -> Option<Veto> {
     if proposal.change.from != RUNNING || !proposal.holds_target() {

@@ -66,6 +66,8 @@ impl<'a> SharedLimits<'a> {
         Self { genesis, changing: changing_limits(state, snapshot), pauses: pauses.collect() }
     }
 
+    /// Returns the veto for a change that would exceed its pattern's `max_changing` or a template's cap on
+    /// pauses.
     pub(super) fn veto(&self, change: Change<'_>, target: usize) -> Option<Veto> {
         if let Some((pattern, limit)) = self.changing.iter().find(|(_, limit)| limit.is_full_for(target)) {
             return Some(Veto::TooManyChanging { pattern: (*pattern).to_owned(), most: limit.most });
@@ -113,12 +115,15 @@ impl<'a> SharedLimits<'a> {
     /// Returns whether the cap of `template` applies to this author.
     fn binds(&self, template: &Template, source: PlanSource<'_>) -> bool {
         let PlanSource::Policy(policy) = source else {
-            // As in PLAN-44, a template in shadow mode may exist only to guide a proposer.
+            // Every cap applies to a proposal, even that of a template in shadow mode, which may exist only
+            // to guide a proposer (PLAN-44).
             return true;
         };
         match self.genesis.template_for_policy(policy).filter(|own| own.policy.acts_on_each_target()) {
-            // Otherwise another template's default would override an explicit `max_paused`.
+            // An instance obeys only its own template's cap. Another template's default would override an
+            // explicit `max_paused`.
             Some(own) => own.places == template.places,
+            // Any other policy obeys the caps of all templates that act.
             None => {
                 template.policy.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
             }
@@ -138,6 +143,7 @@ fn is_capped_policy(policy: &Policy) -> bool {
     policy.calendar_condition().is_none()
 }
 
+/// Returns each pattern's `max_changing`, with the members that are changing or have a waiting plan counted.
 fn changing_limits<'a>(state: &ReplicatedState, snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, Limit> {
     let genesis = snapshot.genesis;
     let mut limits: BTreeMap<&str, Limit> = BTreeMap::new();
@@ -160,6 +166,8 @@ fn changing_limits<'a>(state: &ReplicatedState, snapshot: &Snapshot<'a>) -> BTre
     limits
 }
 
+/// Returns a template's caps on pauses, with the current pauses counted: one cap for its listed targets, and
+/// one for the members of each pattern.
 fn pause_caps(
     state: &ReplicatedState,
     snapshot: &Snapshot<'_>,
@@ -170,6 +178,7 @@ fn pause_caps(
     for index in template.targets.iter().copied() {
         let limit = by_pattern.entry(genesis.targets[index].pattern()).or_default();
         limit.group.insert(index);
+        // A target that an operator has stopped does not count towards the cap.
         if !state.is_taken_over(index)
             && (has_capped_pause(state, index) || awaits_capped_pause(state, snapshot, index))
         {
@@ -190,6 +199,8 @@ fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<
     let id = &state.genesis().targets[index].id;
     let target = state.target(index)?;
     let plan = state.newest_plan(id)?.document();
+    // A person resumed the target either by hand, which leaves the pause as the newest plan, or by a
+    // proposal.
     let period = if plan.desired == (DesiredState::Paused {}) {
         if !state.policy_of_plan(plan).is_some_and(is_capped_policy) {
             return None;
@@ -223,6 +234,7 @@ fn awaits_capped_pause(state: &ReplicatedState, snapshot: &Snapshot<'_>, index: 
     {
         return false;
     }
+    // A proposer's pause is capped, but an operator's is not.
     if plan.reason == PlanReason::Proposal {
         let mut proposals = state.proposals().by_target().get(&plan.target).into_iter().flatten();
         return proposals.any(|proposal| proposal.id == plan.policy && proposal.is_from_proposer);

@@ -32,7 +32,8 @@ pub(crate) struct Planned {
     pub(crate) vetoes: Vec<VetoedChange>,
 }
 
-/// Plans from the snapshot of `check`, which may be partial.
+/// Derives a cycle's plans without those that `check` vetoes. The snapshot of `check` may be partial, and
+/// `complete` returns the full one on demand.
 pub(crate) fn plan_with_vetoes<'a>(
     mut check: VetoCheck<'_>,
     complete: &dyn Fn() -> &'a Snapshot<'a>,
@@ -59,6 +60,7 @@ pub(crate) fn plan_with_vetoes<'a>(
         let PlanningResult { plans, advice, report, bundle } = filtered;
         Planned { plans, unsigned: Vec::new(), advice, report, bundles: Vec::from_iter(bundle), vetoes }
     } else {
+        // The bundle replays without vetoes, so find out which of the remaining plans it still yields.
         let unvetoed = plan_from_partial_snapshot(snapshot, complete, findings);
         attach_evidence(filtered, unvetoed, vetoes, complete(), findings)
     };
@@ -80,9 +82,11 @@ fn attach_evidence(
     let (mut plans, freed): (Vec<_>, Vec<_>) =
         filtered.plans.into_iter().partition(|plan| unvetoed_by_target.get(&plan.target) == Some(&plan));
     let mut bundles = Vec::new();
+    // Keep the original bundle only if a document refers to it.
     if !plans.is_empty() || !unvetoed.advice.is_empty() {
         bundles.extend(unvetoed.bundle);
     }
+    // These plans exist only because a veto freed their target or a limit, so they need their own evidence.
     if !freed.is_empty() {
         let freed: BTreeSet<_> = freed.into_iter().map(|plan| (plan.target, plan.policy)).collect();
         let mut replanned = plan_without(&vetoes, snapshot.clone(), findings.to_vec());
@@ -107,20 +111,21 @@ fn plan_without(
     snapshot.restraints.proposals.due.retain(|proposal| !authors.contains(proposal.label().as_str()));
     // A finding may be another policy's witness. So it stays if the rules can mark it as answered, which holds back
     // every plan except a fallback (PLAN-35).
-    let can_mark = snapshot.genesis.rules.observes_targets();
+    let can_mark_answered = snapshot.genesis.rules.observes_targets();
     findings.retain(|finding| {
         let Some(policy) = finding.policy.as_ref().filter(|policy| authors.contains(policy.as_str())) else {
             return true;
         };
-        let is_marked = can_mark && finding.symptom != Symptom::Blind;
-        if is_marked {
+        let stays_as_answered = can_mark_answered && finding.symptom != Symptom::Blind;
+        if stays_as_answered {
             snapshot.restraints.answered.insert(policy.clone());
         }
-        is_marked
+        stays_as_answered
     });
     plan(&snapshot, &findings)
 }
 
+/// Returns the vetoes that would apply to this cycle's shadow-mode plans. They are only displayed.
 fn vetoes_of_advice(check: &VetoCheck<'_>, report: &PlanningReport) -> Vec<VetoedChange> {
     let policies = check.snapshot.genesis.policies.iter().zip(&report.policies);
     let vetoed = policies.filter_map(|(policy, line)| {
