@@ -137,6 +137,7 @@ impl Feed {
         self.bytes -= self.bundle_bytes();
         self.bundles.retain(|(kept, _)| *kept != digest);
         self.bundles.push_back((digest, bundle));
+        // The newest bundle is kept even if it exceeds the size limit by itself.
         while self.bundles.len() > 1
             && (self.bundles.len() > MAX_BUNDLES || self.bundle_bytes() > MAX_CACHED_BUNDLE_BYTES)
         {
@@ -250,6 +251,7 @@ impl Feed {
         if self.heads.get(&shard).is_some_and(|newest| rank(newest.document()) >= rank(head.document())) {
             return false;
         }
+        // Agents fetch the plans that this head names, so protect those from eviction.
         for entry in &head.document().targets {
             if self.plans.get(&entry.target).is_some_and(|plans| plans.named != entry.seq) {
                 self.edit_plans(&entry.target, |plans| plans.named = entry.seq);

@@ -398,11 +398,13 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return step_when_stale(trust, state, now);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
+    // A problem with the clock or the root takes precedence over the plan, with one exception.
     let clock_problem = check_clock_and_root_expiry(trust, head.document(), now);
     let entry = check_sequence_and_mode(trust, state, head);
     match (clock_problem, entry) {
-        // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
-        // plan always comes with a new head.
+        // Once new heads have been arriving, an old head is no problem for an agent with nothing to apply.
+        // The interval between heads can exceed the clock tolerance, and a new plan always comes with a new
+        // head.
         (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
             if idle.has_nothing_to_apply() && now.freshness.advances > 1 =>
         {
@@ -417,11 +419,11 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
 /// Returns the agent's next step while no new heads arrive. The applied plan's `on_stale` mode decides
 /// whether the agent keeps or rolls back the change (AGENT-3).
 fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
-    let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
-    let document = mark.plan.document();
+    let Some(accepted) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
+    let document = accepted.plan.document();
     let must_roll_back = match document.on_stale {
         OnStale::Hold => false,
-        OnStale::Rollback => mark.is_applied(),
+        OnStale::Rollback => accepted.is_applied(),
     };
     if !must_roll_back {
         return AgentStep::Wait(IdleReason::Stale);
@@ -436,22 +438,26 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs
         Some(Mode::Act | Mode::Waiting) => {}
         Some(Mode::Hold | Mode::Revoked) | None => return AgentStep::Wait(IdleReason::StaleOnHold),
     }
+
     let waited = Millis::new(now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis()));
-    let longest_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
-    // The target may have been stopped while the agent was down.
-    if now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > longest_age) {
+    let max_head_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
+    // A stored head that was already stale at startup does not justify a rollback, because the target may
+    // have been stopped while the agent was down.
+    if now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > max_head_age) {
         return AgentStep::Wait(IdleReason::Stale);
     }
+
     // AGENT-3: under rules 3, whose heads name a roster, the agent undoes nothing that a person may have done.
     let respects_manual_changes = head.is_some_and(|head| head.roster.is_some());
-    let was_found_paused = mark.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
+    let was_found_paused = accepted.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
     if respects_manual_changes && was_found_paused {
         return AgentStep::Wait(IdleReason::Stale);
     }
-    let plan = Box::new(mark.plan.clone());
+    let plan = Box::new(accepted.plan.clone());
     match now.observed {
         None => AgentStep::Read(plan),
+        // Before rules 3 this counts as the agent's own rollback. Later rules assume that a person did it.
         Some(state) if state == document.rollback && !respects_manual_changes => {
             AgentStep::AlreadyBack { plan, state }
         }
@@ -463,7 +469,8 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs
     }
 }
 
-/// Checks the wall clock (AGENT-4) and the root's expiry.
+/// Checks the wall clock (AGENT-4) and the root's expiry. Returns why the agent must wait, or `None` if both
+/// are fine.
 fn check_clock_and_root_expiry(
     trust: &TrustConfig,
     head: &Head,
@@ -501,9 +508,10 @@ fn check_sequence_and_mode<'a>(
     let Some(entry) = find_head_entry(head.document(), &trust.target) else {
         return wait(IdleReason::Removed);
     };
-    if let Some(mark) = state.plan() {
-        let accepted_seq = mark.plan.document().seq;
-        if entry.seq < accepted_seq && may_have_lost_plans(&trust.roots, mark.plan.document().epoch) {
+    if let Some(accepted) = state.plan() {
+        let accepted_seq = accepted.plan.document().seq;
+        // After a recovery, an older plan in the head is legitimate. Otherwise it is rejected below.
+        if entry.seq < accepted_seq && may_have_lost_plans(&trust.roots, accepted.plan.document().epoch) {
             return wait(IdleReason::PlanLost);
         }
         if entry.seq == CycleNumber::ZERO && head.document().roster.is_some() {
@@ -515,15 +523,17 @@ fn check_sequence_and_mode<'a>(
                 newest: accepted_seq,
             }));
         }
-        if entry.seq == accepted_seq && entry.plan != mark.plan.digest() {
-            let kept = mark.plan.envelope().clone();
+        // The quorum has signed two different plans with one sequence number.
+        if entry.seq == accepted_seq && entry.plan != accepted.plan.digest() {
+            let kept = accepted.plan.envelope().clone();
             let other = head.envelope().clone();
             return Err(AgentStep::Stop(Box::new(Equivocation { kept, other })));
         }
-        if entry.seq == accepted_seq && matches!(mark.progress, PlanProgress::Done { .. }) {
+        if entry.seq == accepted_seq && matches!(accepted.progress, PlanProgress::Done { .. }) {
             return wait(IdleReason::UpToDate);
         }
     }
+    // Sequence number zero means that the target has no plan.
     if entry.seq == CycleNumber::ZERO {
         return wait(IdleReason::NoPlan);
     }
@@ -551,9 +561,10 @@ fn decide_step_for_plan(
     head: &Certified<Head>,
     entry: &HeadEntry,
 ) -> AgentStep {
-    let mark = state.plan().filter(|mark| mark.plan.digest() == entry.plan);
-    let plan = match (mark, now.plan) {
-        (Some(mark), _) => mark.plan.clone(),
+    // A plan that the agent has already accepted need not be fetched or verified again.
+    let accepted = state.plan().filter(|accepted| accepted.plan.digest() == entry.plan);
+    let plan = match (accepted, now.plan) {
+        (Some(accepted), _) => accepted.plan.clone(),
         (None, None) => return AgentStep::Fetch { seq: entry.seq, digest: entry.plan },
         (None, Some(envelope)) => {
             match Certified::<Plan>::verify_with_any_committee(envelope, trust.roots.committees()) {
@@ -569,7 +580,8 @@ fn decide_step_for_plan(
     if let Err(what) = check_plan_fields(document, entry) {
         return AgentStep::Discard(DocumentRefusal::Fields(what));
     }
-    let was_rolled_back = mark.is_some_and(|mark| mark.progress == PlanProgress::RolledBack {});
+
+    let was_rolled_back = accepted.is_some_and(|accepted| accepted.progress == PlanProgress::RolledBack {});
     let refuse = |why| AgentStep::Refuse { plan: Box::new(plan.clone()), why };
     if !is_within_limits(document) {
         return refuse(Refusal::Limits);
@@ -585,6 +597,7 @@ fn decide_step_for_plan(
             refuse(Refusal::Expired)
         };
     }
+    // A plan that the agent rolled back while heads were stale is reapplied from its rollback state.
     let expected = if was_rolled_back { document.rollback } else { document.preconditions.state };
     match now.observed {
         None => AgentStep::Read(Box::new(plan)),
@@ -652,6 +665,7 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
             if let DesiredState::Retried { until: before, .. } = from
                 && let DesiredState::Retried { after, until } = to
             {
+                // The period must not overlap the previous retry, so that no failure is retried twice.
                 before <= after && after < until && until.since(after) <= *within && back == from
             } else {
                 false

@@ -436,6 +436,8 @@ impl AgentState {
         self.set_plan_progress(plan, PlanProgress::Applying { before, aim });
     }
 
+    /// Stores the accepted plan and its progress. Taking up a plan again after its rollback counts as a new
+    /// attempt.
     fn set_plan_progress(&mut self, plan: Certified<Plan>, progress: PlanProgress) {
         let known = self.plan.as_ref().filter(|mark| mark.plan.digest() == plan.digest());
         let attempt = match known {
@@ -471,6 +473,7 @@ impl AgentState {
         key: &SecretKey,
     ) -> &Envelope {
         self.receipts = self.receipts.saturating_add(1);
+        // Drop the oldest receipt, because the newest one has the target's current state.
         if self.outbox.len() == MAX_PENDING_RECEIPTS {
             self.outbox.remove(0);
             self.lost_receipts = self.lost_receipts.saturating_add(1);
@@ -489,6 +492,7 @@ impl AgentState {
             refused_documents: self.refused_documents,
             lost_receipts: self.lost_receipts,
         };
+        // Each receipt reports only the refusals since the previous one.
         self.refused_documents = 0;
         self.set_plan_progress(plan, progress);
         self.outbox.push(sign_receipt(receipt.to_bytes(), key));
