@@ -91,6 +91,7 @@ pub(crate) fn explain(
     local: LocalFacts<'_>,
 ) -> Explanation {
     let policy = &cycle.state().genesis().policies[index];
+    // Without a recent control cycle, there are no links to check.
     let (mut steps, obstacle) = match (local.stalled_without, evaluation) {
         (Some(without), _) => {
             let detail = format!("the replicas lack {without}");
@@ -112,6 +113,7 @@ pub(crate) fn explain(
             let mut obstacle = walk.first_obstacle();
             obstacle = walk.with_unknown_pause(obstacle);
             obstacle.step.detail.extend(walk.undo_note());
+            // The page outlasts the symptom, so every reason of the policy must mention it.
             if walk.has_paused_its_target() && walk.would_page() {
                 obstacle.step.detail +=
                     "; this policy has paused its target, and pages while it stays paused";
@@ -124,6 +126,7 @@ pub(crate) fn explain(
     };
     let Obstacle { step, reason, summary, until, next, plan } = *obstacle;
     steps.push(step);
+    // Details can quote an engine or a sender, whose text must not control the reader's terminal.
     for step in &mut steps {
         step.detail = escape_line(&step.detail).into_owned();
     }
@@ -143,6 +146,7 @@ pub(crate) fn explain(
     }
 }
 
+/// Returns whether one burst of the events of `series` may have met the condition of the policy at `index`.
 pub(crate) fn is_undecided_by(
     cycle: &Cycle,
     evaluation: &Evaluation,
@@ -203,9 +207,11 @@ impl<'a> ChainWalk<'a> {
 
     /// Walks the chain, and returns the first link that is not satisfied.
     fn first_obstacle(&mut self) -> Box<Obstacle> {
+        // Gaps keep restarting the detector, so the other links would only ever show a pending symptom.
         if self.local.inputs.is_some_and(|inputs| inputs.has_repeated_gaps(&self.policy.name)) {
             return repeated_gaps();
         }
+        // The policy's own links are recorded even if a dependency's lost input is the obstacle.
         let own_inputs = self.check_inputs();
         let inputs = match self.blind_dependency() {
             Some(obstacle) => Err(obstacle),
@@ -213,24 +219,28 @@ impl<'a> ChainWalk<'a> {
         };
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
-        // The usual reason to drop a plan is that its symptom has ended.
+        // An agent usually drops a plan because its symptom has ended, so this is added whatever the
+        // obstacle.
         if let Some(action) = &self.policy.action {
             self.mention_dropped_plan(&action.target);
         }
+        // If every link is satisfied, the last cycle's decision is out of date.
         walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))
     }
 
-    /// Adds that the target pages for a pause of unknown origin. That is its reason, unless it has a more urgent one.
+    /// Extends `obstacle` if the target pages because it was found paused, and quorate may have paused it.
     fn with_unknown_pause(&self, mut obstacle: Box<Obstacle>) -> Box<Obstacle> {
         let state = self.cycle.state();
         let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
         let pages_for_pause = |index| state.has_pause_of_unknown_origin(index) && !state.is_taken_over(index);
+        // Only a policy that pauses can have caused the pause. An operator's stop ends the page.
         if !pauses || !self.target_index().is_some_and(pages_for_pause) {
             return obstacle;
         }
         let detail = "the target was found paused, perhaps by a failed or lost plan, so it pages";
         let next = "check its latest runs, then resume the target in the engine; to keep it paused, `quorate stop` \
                     for that target ends the page";
+        // The pause replaces a reason that needs no attention, and is appended to any other.
         if obstacle.step.state == StepState::Quiet {
             let summary = "its target was found paused";
             return Obstacle::new(Link::Target, StepState::Blocked, "found_paused", summary, detail)
@@ -261,6 +271,7 @@ impl<'a> ChainWalk<'a> {
         if let PolicyDecision::Held { why: why @ HoldReason::Unwitnessed { .. } } = decision {
             return Err(holds::obstacle(why, self.policy, action));
         }
+        // The planner may have stopped before it checked the witnesses, so their findings are checked here.
         if !action.witnesses.is_empty() && action.witnesses.iter().all(|name| self.has_proven_symptom(name)) {
             self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
         }
@@ -281,10 +292,12 @@ impl<'a> ChainWalk<'a> {
         {
             return Err(halt);
         }
+        // A dead end, such as a pool at its `max`, explains more than a cooldown or a budget. A hold that
+        // people have chosen takes precedence over both.
         let is_deliberate = self.pending_approval().is_some()
             || matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
         if !is_deliberate && let Some(dead_end) = self.dead_end(action) {
-            return Err(self.standing_hold(action).unwrap_or(dead_end));
+            return Err(self.deliberate_hold(action).unwrap_or(dead_end));
         }
         self.check_planner_decision(action)
     }
@@ -314,16 +327,19 @@ impl<'a> ChainWalk<'a> {
             PolicyDecision::Held { why } => {
                 let obstacle = self.explain_hold(why, action);
                 let window = &self.evaluation.window;
-                // A capacity model's decision can be several windows old.
+                // A capacity model's decision can be several windows old, so its hold may have expired since.
                 let has_ended = decided_in < window.cycle
                     && obstacle.until.is_some_and(|until| until <= window.closed_at);
                 if has_ended { Ok(()) } else { Err(obstacle) }
             }
             PolicyDecision::Fired { from, to, .. } => {
+                // A plan was derived, so every limit was satisfied.
                 self.pass_limits(holds::LIMIT_CHECKS.len(), Link::Certificate);
                 self.check_new_plan(decided_in, *from, *to)
             }
             PolicyDecision::TookBack { from, to, .. } => self.check_new_plan(decided_in, *from, *to),
+            // Earlier links explain these decisions. All of those are satisfied now, so the state has
+            // changed.
             PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Advised { .. } => Ok(()),
         }
     }
@@ -393,6 +409,8 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
+    /// Returns the obstacle for the planner's reason `why`, and records the limits that the planner has
+    /// passed.
     fn explain_hold(&mut self, why: &HoldReason, action: &PolicyAction) -> Box<Obstacle> {
         // A model may have nothing to change only because its pool has reached a limit.
         if *why == HoldReason::Noop
@@ -408,7 +426,8 @@ impl<'a> ChainWalk<'a> {
         {
             obstacle.step.detail += &format!("; {proposal} paused it");
         }
-        // The planner checks its limits first, but their end leads to no plan if nothing is left to do.
+        // The planner checks its limits first. If nothing is left to do, no plan follows when the limit ends,
+        // so that is the better explanation.
         let is_limit = holds::LIMIT_CHECKS.iter().any(|(link, _)| *link == obstacle.step.link);
         if is_limit && self.symptom().is_some_and(|finding| self.demand(action, finding) == Demand::Met) {
             let why = if self.evaluation.is_answered(&self.policy.name) {
@@ -419,6 +438,7 @@ impl<'a> ChainWalk<'a> {
             return holds::obstacle(&why, self.policy, action);
         }
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
+        // These holds result from the newest plan, except for the cooldown after a manual change.
         let is_after_plan = matches!(obstacle.step.link, Link::Cooldown | Link::Effect | Link::Approval)
             && !matches!(why, HoldReason::ChangedByHand { .. });
         if is_after_plan && let Some(plan) = self.newest_plan() {

@@ -52,9 +52,10 @@ impl Evaluation {
             .filter_map(|vetoed| Some((genesis.policy_index(&vetoed.author)?, vetoed.veto.clone())));
         let unready = cycle
             .unready_detectors()
-            // The chain reports a bottleneck after the finding.
+            // A bottleneck does not prevent findings. The chain reports it at a later link.
             .filter(|(_, detector, _)| *detector != "bottleneck")
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
+        // The answered policies matter only to explain a hold, so they are not computed otherwise.
         let has_holds =
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
         let worst_series = before.as_mut().map(|before| std::mem::take(&mut before.worst_series));
@@ -103,10 +104,10 @@ impl Evaluation {
     }
 
     /// Returns this evaluation for the policies of `after`, which differ only in the members of patterns.
-    /// `earlier` has the previous index of each. A new instance has no reading yet.
-    pub(crate) fn for_other_members(mut self, after: &Genesis, earlier: &[Option<usize>]) -> Self {
-        fn moved<T>(mut by_index: BTreeMap<usize, T>, earlier: &[Option<usize>]) -> BTreeMap<usize, T> {
-            earlier
+    /// `old_indexes` has the previous index of each. A new instance has no reading yet.
+    pub(crate) fn for_other_members(mut self, after: &Genesis, old_indexes: &[Option<usize>]) -> Self {
+        fn moved<T>(mut by_index: BTreeMap<usize, T>, old_indexes: &[Option<usize>]) -> BTreeMap<usize, T> {
+            old_indexes
                 .iter()
                 .enumerate()
                 .filter_map(|(index, &old_index)| {
@@ -117,7 +118,7 @@ impl Evaluation {
         }
         let extra_readings = extra_reading_ranges(after);
         let mut readings = vec![IndicatorReading::Unknown; after.indicators().count()];
-        for (index, old) in earlier.iter().enumerate() {
+        for (index, old) in old_indexes.iter().enumerate() {
             let Some(old) = *old else { continue };
             let positions = std::iter::once(index).chain(extra_readings[index].clone());
             for (position, reading) in positions.zip(self.readings(old)) {
@@ -127,10 +128,10 @@ impl Evaluation {
         self.window.readings = readings;
         Self {
             extra_readings,
-            decisions: moved(self.decisions, earlier),
-            findings: moved(self.findings, earlier),
-            vetoes: moved(self.vetoes, earlier),
-            unready: moved(self.unready, earlier),
+            decisions: moved(self.decisions, old_indexes),
+            findings: moved(self.findings, old_indexes),
+            vetoes: moved(self.vetoes, old_indexes),
+            unready: moved(self.unready, old_indexes),
             ..self
         }
     }
@@ -170,6 +171,8 @@ impl Evaluation {
     }
 }
 
+/// Returns the positions of each policy's additional readings, which follow the main readings of all
+/// policies.
 fn extra_reading_ranges(genesis: &Genesis) -> Vec<Range<usize>> {
     let mut end = genesis.policies.len();
     let ranges = genesis.policies.iter().map(|policy| {

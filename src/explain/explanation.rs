@@ -39,7 +39,8 @@ impl Explanation {
     pub fn key(&self) -> String {
         let plan = self.plan.map_or(0, CycleNumber::number);
         let until = self.until_ms.unwrap_or_default();
-        // These details name operators and count approvals. All others are readings, or repeat the summary.
+        // The details of a stop or an approval name operators, so they are part of the reason. All other
+        // details are readings, or repeat the summary.
         let operators = self.steps.last().filter(|step| matches!(step.link, Link::Stop | Link::Approval));
         let texts = Digest::of_value(&(
             self.policy_digest,

@@ -22,6 +22,7 @@ pub(crate) const EXTEND_OFFSETS: &str = "run `quorate policy zones FILE`, then `
 
 /// Returns how many of [`LIMIT_CHECKS`] the planner has certainly passed when it gives this reason.
 pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
+    // A budget is checked after the cooldowns, the blast radius after both, and the change itself last.
     if matches!(why, Hold::PlansPerHour { .. } | Hold::PolicyPlansPerHour { .. }) {
         1
     } else if matches!(why, Hold::TooManyChanging { .. } | Hold::PauseCap { .. }) {
@@ -73,7 +74,7 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
         | Hold::NeededByLoad { .. }
         | Hold::Told
         | Hold::Answered
-        // A surge often outgrows the first plan.
+        // One plan that did not help is normal, because a surge often outgrows the first plan.
         | Hold::BackedOff { times: ..=1, .. } => Verdict::InProgress,
         Hold::Withheld
         | Hold::BackedOff { .. }
@@ -95,6 +96,7 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
     }
 }
 
+/// Returns the link, the summary and the next step for one of the planner's reasons.
 #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
 pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Box<Obstacle> {
     let target = &action.target;
@@ -275,6 +277,7 @@ pub(crate) fn missed_goal() -> Box<Obstacle> {
 pub(crate) fn bottleneck(limit: quorate_cycle::ScalingLimit, action: &PolicyAction) -> Box<Obstacle> {
     let quorate_cycle::ScalingLimit { best, size, .. } = limit;
     let target = &action.target;
+    // `best` is the largest size that has helped. The pool is above it only during a trial.
     let probe = if size > best {
         format!("{size} are being tried now")
     } else {

@@ -285,14 +285,16 @@ impl Fault {
     }
 }
 
-/// Turns facts into problems, in the order of their kinds.
+/// Turns faults into problems, in the order of their kinds. It merges faults with the same key, links each
+/// problem to its first cause that exists, and marks those that page.
 #[must_use]
 pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
     let mut by_key: BTreeMap<ProblemKey, Fault> = BTreeMap::new();
-    let mut explained: BTreeMap<ProblemKey, ProblemKey> = BTreeMap::new();
+    let mut cause_by_consequence: BTreeMap<ProblemKey, ProblemKey> = BTreeMap::new();
     for fault in faults {
         let key = fault.problem.key();
-        explained.extend(fault.consequences.iter().map(|consequence| (consequence.clone(), key.clone())));
+        cause_by_consequence
+            .extend(fault.consequences.iter().map(|consequence| (consequence.clone(), key.clone())));
         match by_key.get_mut(&key) {
             Some(first) => first.absorb(fault),
             None => {
@@ -303,7 +305,7 @@ pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
     let mut problems = Vec::with_capacity(by_key.len());
     for (key, fault) in &by_key {
         let cluster_causes = key.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
-        let own_causes = fault.causes.iter().chain(explained.get(key)).cloned();
+        let own_causes = fault.causes.iter().chain(cause_by_consequence.get(key)).cloned();
         let mut causes = cluster_causes.chain(own_causes);
         let mut problem = fault.problem.clone();
         problem.caused_by = causes.find(|cause| by_key.contains_key(cause));

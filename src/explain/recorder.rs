@@ -147,6 +147,8 @@ impl DecisionRecorder {
         self.evaluation.as_ref().is_some_and(|evaluation| !chain::would_respond(cycle, evaluation, index))
     }
 
+    /// Iterates over the models whose counter of arrivals or completions has stopped, with their jobs in the
+    /// newest window.
     pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {
         let policies = self.genesis.policies.iter().enumerate();
         let models = policies
@@ -162,6 +164,7 @@ impl DecisionRecorder {
             let (TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }) = target.kind else {
                 return None;
             };
+            // `None` is a counter that has stopped. Any other reading without a new value adds no jobs.
             let count = |reading| match reading {
                 IndicatorReading::Fresh(value) => Some(value.low),
                 IndicatorReading::NoSamples { since: Some(_), .. } => None,
@@ -213,15 +216,15 @@ impl DecisionRecorder {
             HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
         let is_change = |change: &FoldChange| matches!(change, FoldChange::PoliciesChanged(_));
         let last_change = folded.changes.iter().rposition(is_change);
-        // The state has only the block's last policies, so earlier windows cannot be matched with theirs. A batch of
-        // members often follows a window, and changes no other policy.
-        let is_one_batch = last_change == folded.changes.iter().position(is_change)
+        // The state has only the block's last policies, so a window that closed before a policy change cannot
+        // be evaluated. The exception is a single batch of pattern members, which changes no other policy.
+        let is_one_member_batch = last_change == folded.changes.iter().position(is_change)
             && folded.changes.iter().any(
                 |change| matches!(change, FoldChange::PoliciesChanged(policies) if !policies.is_signed()),
             );
-        let before_batch = is_one_batch.then(|| self.follow_configuration(cycle));
+        let genesis_before_batch = is_one_member_batch.then(|| self.follow_configuration(cycle));
         let mut last_request = None;
-        let mut touched = BTreeSet::new();
+        let mut policies_to_explain = BTreeSet::new();
         let mut has_cycle = false;
         let mut thresholds = None;
         for (position, change) in folded.changes.iter().enumerate() {
@@ -231,9 +234,9 @@ impl DecisionRecorder {
             }
             if let FoldChange::WindowClosed(window) = change
                 && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
-                && (is_one_batch || last_change < Some(position))
+                && (is_one_member_batch || last_change < Some(position))
             {
-                let evaluation = match &before_batch {
+                let evaluation = match &genesis_before_batch {
                     Some(before) if Some(position) < last_change => {
                         self.evaluate_before_batch(window, result, cycle, before)
                     }
@@ -250,20 +253,22 @@ impl DecisionRecorder {
                 let after = cycle.state().genesis();
                 let is_last = last_change == Some(position);
                 if change.is_signed() {
+                    // Only the block's last change leads to `after`, so only that one can have a diff.
                     let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
                     history.add_policy_change(change, last_request, &self.genesis, diff);
                     self.reset_for_new_policies(cycle);
                 } else {
-                    history.add_member_change(change, before_batch.as_ref().unwrap_or(&self.genesis));
+                    history.add_member_change(change, genesis_before_batch.as_ref().unwrap_or(&self.genesis));
                 }
-                if is_last && !is_one_batch {
+                // A single batch of members was already followed, before the loop.
+                if is_last && !is_one_member_batch {
                     self.follow_configuration(cycle);
                 }
             }
             if let Some(target) = changed_target(change)
                 && let Some(policies) = self.by_target.get(target)
             {
-                touched.extend(policies);
+                policies_to_explain.extend(policies);
             }
         }
         self.record_vetoes(cycle, results, &mut history);
@@ -271,13 +276,17 @@ impl DecisionRecorder {
         // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
         if self.confirmed_evaluation().is_some() {
             let count = self.genesis.policies.len();
+            // `recorded` is cleared whenever all reasons must be stored again.
             record.is_complete = self.recorded.len() != count;
             self.recorded.resize(count, RecordedReason::default());
+            // A cycle or an operator's request can change any policy's reason.
             if record.is_complete || has_cycle || last_request.is_some() {
-                touched = (0..count).collect();
+                policies_to_explain = (0..count).collect();
             }
-            record.reasons =
-                touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
+            record.reasons = policies_to_explain
+                .into_iter()
+                .filter_map(|index| self.reason_if_changed(cycle, index))
+                .collect();
         }
         record
     }
@@ -290,7 +299,8 @@ impl DecisionRecorder {
         self.firing.retain(|policy| lasting.contains(policy.as_str()));
     }
 
-    /// These entries come last in their block, so that the others have the same ordinals in every release.
+    /// Adds the vetoes that have started. They come last in their block, so that the other entries have the
+    /// same ordinals in every release.
     fn record_vetoes(&mut self, cycle: &Cycle, results: &[&CycleResult], history: &mut HistoryBuilder<'_>) {
         for vetoed in results.iter().flat_map(|result| cycle.vetoes_in(result.cycle)) {
             if self.vetoes.insert(vetoed) {
@@ -319,6 +329,7 @@ impl DecisionRecorder {
         let earlier = earlier_indexes(&self.genesis, after);
         self.evaluation =
             self.evaluation.take().map(|evaluation| evaluation.for_other_members(after, &earlier));
+        // The lengths differ if `recorded` was cleared, and then there is nothing to move.
         if self.recorded.len() == self.genesis.policies.len() {
             let mut known = std::mem::take(&mut self.recorded);
             let moved = earlier.iter().map(|old_index| match *old_index {
@@ -348,6 +359,8 @@ impl DecisionRecorder {
         }
     }
 
+    /// Returns the thresholds of all policies and the start of `window`, once after each change of the
+    /// configuration.
     fn unrecorded_thresholds(
         &mut self,
         window: &MergedWindow,
@@ -361,6 +374,8 @@ impl DecisionRecorder {
         Some((since, thresholds))
     }
 
+    /// Adds the symptoms that started or ended in a control cycle, and its shadow plans. Then stores
+    /// `evaluation`.
     fn record_cycle(
         &mut self,
         cycle: &Cycle,
@@ -372,6 +387,7 @@ impl DecisionRecorder {
         let window = &evaluation.window;
         // A detector keeps its symptom through a window with an unknown reading.
         let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
+        // The condition of a goal's witness can hold in a healthy system, so it is no symptom.
         let witnesses = state.genesis().goal_witnesses();
         let policies = state.genesis().policies.iter().enumerate();
         for (index, policy) in policies.filter(|(_, policy)| !witnesses.contains(policy.name.as_str())) {
@@ -396,6 +412,8 @@ impl DecisionRecorder {
             if let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) {
                 let known = state.genesis().target_index(target).and_then(|index| state.target(index));
                 let advice = known.and_then(|known| known.advice.get(&policy.name)?.standing.as_ref());
+                // The decision repeats in every cycle, so only the cycle that made the shadow plan adds an
+                // entry.
                 if advice.is_some_and(|advice| advice.seq == result.cycle) {
                     history.add_shadow_plan(policy, target, *from, *to, finding);
                 }
@@ -404,6 +422,7 @@ impl DecisionRecorder {
         if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
             self.repeat_all_reasons();
         }
+        // An end stays in doubt only until its deadline, or until samples return.
         self.unobserved_ends.retain(|name, until| {
             let genesis = state.genesis();
             let Some(index) = genesis.policy_index(name) else { return false };
@@ -426,7 +445,8 @@ impl DecisionRecorder {
             history.add_data_loss(policy);
         } else if may_lack_samples(policy, evaluation, index) {
             history.add_end_of_events(policy);
-            // A source that had already stopped counts as silent by then.
+            // A source that has stopped counts as silent only after this time. Until then, `take_late_losses`
+            // can correct the entry.
             let wait = genesis.parameters.longest_hold.plus(genesis.parameters.window.times(2));
             self.unobserved_ends.insert(policy.name.clone(), evaluation.window.closed_at.plus(wait));
         } else {
@@ -448,9 +468,12 @@ impl DecisionRecorder {
             .collect()
     }
 
+    /// Returns the explanation of the policy at `index`, if its reason differs from the recorded one.
     fn reason_if_changed(&mut self, cycle: &Cycle, index: usize) -> Option<Explanation> {
         let idle_inputs = self.idle_inputs(cycle, index);
+        // The same inputs give the same reason, so the explanation need not be built.
         if idle_inputs.is_some() && self.recorded[index].idle_inputs == idle_inputs {
+            // Debug builds check that shortcut for a plan that waits for its agent.
             if matches!(idle_inputs, Some(IdleInputs::AwaitsAgent { .. })) {
                 debug_assert_eq!(
                     self.explain(cycle, index, LocalFacts::default()).key(),
@@ -485,6 +508,7 @@ impl DecisionRecorder {
         if !is_quiet || evaluation.window.finality != Finality::Confirmed {
             return None;
         }
+        // In any other case, the reason depends on more than `IdleInputs` holds.
         let has_one_input = readings.next().is_none();
         let is_exact = reading.value().is_none_or(|value| value.low == value.high);
         let target = policy.action.as_ref().and_then(|action| self.genesis.target_index(&action.target));

@@ -62,6 +62,8 @@ impl DecisionRecorder {
         policies.filter_map(|(index, policy)| self.describe_remedy(cycle, index, policy)).collect()
     }
 
+    /// Returns what the policy has done about its pipeline, or `None` if it is no remedy or has nothing to
+    /// report.
     fn describe_remedy(&self, cycle: &Cycle, index: usize, policy: &Policy) -> Option<Remedy> {
         let (engine, pipeline) = pipeline_of(policy)?;
         let state = cycle.state();

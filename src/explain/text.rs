@@ -33,6 +33,7 @@ fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
         let changes_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         (character.is_control() || changes_layout) && !kept.contains(&character)
     };
+    // Most texts are plain ASCII, which is faster to check byte by byte.
     let is_printable_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
     if is_printable_ascii || !text.contains(is_unsafe) {
         return text.into();
@@ -100,6 +101,7 @@ pub fn describe_change(from: DesiredState, to: DesiredState, limits: Option<&Lim
         (_, DesiredState::Told { policy, since }, _) => {
             format!("notify: {policy}, firing since {}", format_time(since))
         }
+        // A state with an empty period retries nothing.
         (_, DesiredState::Retried { after, until }, _) if after < until => {
             // The period is often a whole day, so times without dates would look equal.
             format!("retry the failures from {} to {}", format_date(after), format_date(until))
@@ -146,6 +148,7 @@ pub fn name_target(genesis: Option<&Genesis>, id: &str) -> String {
         return id.to_owned();
     };
     let kind = if kind == "dag" { "DAG".to_owned() } else { kind.replace('-', " ") };
+    // A pattern becomes the plural of its kind.
     let name = if rest == "*" { "s".to_owned() } else { format!(" {}", engine_name_of(genesis, id)) };
     format!("{} {kind}{name}", capitalize(engine))
 }
@@ -174,6 +177,7 @@ pub fn describe_selector(selector: &Selector) -> String {
 /// Describes what a policy found, with the numbers, such as `80 >= 20`.
 #[must_use]
 pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
+    // A calendar's condition has the form of a threshold, but its numbers mean nothing to a reader.
     if finding.symptom == Symptom::Threshold
         && let Some(schedule) = policy.calendar_condition()
     {
@@ -188,6 +192,7 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
             "at full quality, jobs would wait {wait} s, which is {} the goal of {against} s",
             if *engages { "above" } else { "well within" }
         ),
+        // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
         (_, Symptom::Capacity, Some(slots)) if against > Quantity::ZERO => {
             format!(
                 "the load and its backlog need {against} slots, but only {slots} are allowed until more prove to help"
@@ -197,6 +202,7 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
         (Condition::Threshold { side, enter, leave, .. }, Symptom::Threshold, Some(value)) => match side {
             ThresholdSide::Above if value.low >= *enter => format!("{value} >= {enter}"),
             ThresholdSide::Below if value.high <= *enter => format!("{value} <= {enter}"),
+            // The value has left the threshold, but has not recovered far enough to end the symptom.
             ThresholdSide::Above => format!("{value} > {leave} after reaching {enter}"),
             ThresholdSide::Below => format!("{value} < {leave} after reaching {enter}"),
         },

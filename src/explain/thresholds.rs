@@ -23,6 +23,7 @@ impl PolicyThresholds {
     pub fn from_policy(policy: &Policy) -> Self {
         let calendar = policy.calendar_condition();
         let bounds = if let Condition::Threshold { enter, leave, .. } = policy.condition {
+            // A calendar's condition has the form of a threshold, but has no bounds to draw.
             if calendar.is_some() { None } else { Some((enter, leave)) }
         } else if let Condition::Failing(failing) = &policy.condition {
             Some((failing.threshold(), Quantity::ZERO))

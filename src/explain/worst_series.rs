@@ -23,7 +23,7 @@ const MAX_NAME_CHARS: usize = 120;
 pub(crate) struct WorstSeries(BTreeMap<String, BTreeMap<SeriesKey, (Quantity, UnixMillis)>>);
 
 impl WorstSeries {
-    /// Adds a window that closed under `genesis`.
+    /// Returns the unrecovered series of each paging policy after `window`, which closed under `genesis`.
     pub(crate) fn after(mut self, window: &MergedWindow, genesis: &Genesis) -> Self {
         let firing = genesis.policies.iter().zip(&window.readings).filter_map(|(policy, reading)| {
             let threshold = Threshold::of(policy)?;
@@ -36,6 +36,7 @@ impl WorstSeries {
         if firing.is_empty() {
             return next;
         }
+        // Only the metrics of firing policies are indexed, because a window can have many series.
         let metrics: BTreeSet<&str> =
             firing.iter().map(|(policy, ..)| policy.indicator.selector.name.as_str()).collect();
         let sampled = window.series.iter().filter(|(key, _)| metrics.contains(key.name.as_str()));
@@ -43,7 +44,8 @@ impl WorstSeries {
         let now = window.window.end_time(genesis.parameters.window);
         for (policy, threshold, worst) in firing {
             let mut series = self.0.remove(&policy.name).unwrap_or_default();
-            // A series that is worse than the reading is no longer part of it.
+            // Drop the series that have expired, and those that are worse than the reading, which no longer
+            // includes them.
             series.retain(|_, (severity, seen)| {
                 *severity <= worst && now.since(*seen) <= genesis.parameters.longest_hold
             });
@@ -106,6 +108,7 @@ struct Threshold {
 }
 
 impl Threshold {
+    /// Returns the policy's threshold, if its reading is the value of the worst single series.
     fn of(policy: &Policy) -> Option<Self> {
         let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
         let worst = match side {
@@ -131,6 +134,7 @@ impl Threshold {
 /// Lists the attributes that the selector leaves open. A series without its own is named by those of its resource.
 fn describe_series(key: &SeriesKey, selector: &Selector) -> Option<String> {
     let attributes = if key.attributes.is_empty() { &key.resource } else { &key.attributes };
+    // `telemetry.*` attributes describe the exporting SDK, not the series.
     let open = attributes.iter().filter(|(name, _)| {
         !name.starts_with("telemetry.") && !selector.attributes.contains_key(name.as_str())
     });

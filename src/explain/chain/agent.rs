@@ -21,7 +21,7 @@ impl ChainWalk<'_> {
         self.missing_agent().or_else(|| self.failed_plans(action))
     }
 
-    /// Returns the obstacle if no agent serves the target.
+    /// Returns the obstacle if the target's agent cannot read it, or if the target has no live agent.
     pub(super) fn missing_agent(&self) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         let target = &self.policy.action.as_ref()?.target;
@@ -71,12 +71,14 @@ impl ChainWalk<'_> {
         let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
         let (decision, _) = self.evaluation.decision(self.index);
         let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
-        let stop =
+        // A suspension ends only with a stop that is followed by a resume.
+        let stop_command =
             if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
         let needs_approval = action.controls.approvals.needed > 0;
+        // An error with sequence number 0 comes from a periodic read, not from a plan.
         let plan_error = self.engine_error(target).filter(|error| error.seq.number() > 0);
         let obstacle = match plan_error {
-            // A single plan may have met a recovery that the replicas had not read yet.
+            // One dropped plan is normal: the symptom may have ended before the replicas read that.
             Some(error) if error.is_dropped_plan() && failed > 1 => blocked(
                 "plans_dropped",
                 "the agent keeps dropping its plans".to_owned(),
@@ -88,11 +90,12 @@ impl ChainWalk<'_> {
             Some(error) if !error.is_dropped_plan() && failed > 0 => {
                 blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(
-                        "fix that error, then end the backoff with {stop}`quorate resume --target {target}`"
+                        "fix that error, then end the backoff with {stop_command}`quorate resume --target {target}`"
                     ),
                 )
             }
-            // A single plan may have met a manual change, and one that needs approval may not have got it.
+            // One plan may have conflicted with a manual change, and a plan that needs approval may have
+            // expired without it. Neither is the agent's fault.
             None if failed > 1 && !needs_approval => {
                 let detail = format!("the last {failed} plans for {target} were not applied");
                 blocked("unapplied", "its plans are not applied".to_owned(), detail)
@@ -100,6 +103,7 @@ impl ChainWalk<'_> {
             }
             Some(_) | None if needs_approval => return None,
             Some(_) | None => {
+                    // Too few plans have failed, but the newest one may never have got a receipt.
                     let plan = self.overdue_plan()?;
                 blocked("unapplied", "its plans are not applied".to_owned(), plan.describe())
                     .next("read the log of the target's agent")

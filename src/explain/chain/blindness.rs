@@ -18,25 +18,28 @@ use quorate_types::UnixMillis;
 impl<'a> ChainWalk<'a> {
     /// Returns the loss of a policy that this one depends on, if that keeps this one from acting.
     pub(super) fn blind_dependency(&self) -> Option<Box<Obstacle>> {
-        // A stored reason is not renewed when only another policy changes.
+        // Stored explanations, which have no local facts, omit this: they are not rewritten when only another
+        // policy changes.
         self.local.inputs?;
         let judgement = self.judge_inputs()?;
         if self.lost_input().is_some() {
             return None; // The loss is the policy's own.
         }
+        // The loss matters if the policy would act on its current symptom, or on one that the loss hides.
         let is_needed = self.symptom().is_some()
             && self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
         let would_act = judgement.verdict == Verdict::Blind { would_act: true };
         if is_needed || would_act { judgement.obstacle } else { None }
     }
 
-    /// Judges the inputs of the policy, and those of the policies that it depends on.
+    /// Judges the first lost input of the policy or of a policy that it depends on. Returns `None` if no loss
+    /// matters.
     pub(super) fn judge_inputs(&self) -> Option<Judgement> {
-        let (walk, lost) = self.first_lost_input()?;
+        let (affected, lost) = self.first_lost_input()?;
         let verdict = self.verdict_on_loss(&lost)?;
-        let mut obstacle = walk.loss_obstacle(&lost);
-        if walk.index != self.index {
-            obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
+        let mut obstacle = affected.loss_obstacle(&lost);
+        if affected.index != self.index {
+            obstacle.summary = format!("it depends on {}, and {}", affected.policy.name, obstacle.summary);
         }
         let mut judgement = Judgement::new(verdict, Some(obstacle));
         if let Loss::Stopped(since)
@@ -46,8 +49,11 @@ impl<'a> ChainWalk<'a> {
         {
             judgement.since = Some(since);
         }
+        // An interval of zero means that the series has had too few samples to learn one.
         judgement.has_rare_samples =
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
+        // An imprecise expression could not have fired before its `for` time, so the page waits as long. That
+        // does not apply if the value is only a lower bound, because samples may be missing.
         let is_lower_bound =
             lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
         if let (Condition::Expression { hold, .. }, Loss::Imprecise | Loss::Uncounted) =
@@ -56,8 +62,11 @@ impl<'a> ChainWalk<'a> {
         {
             judgement.hold = *hold;
         }
-        let is_unproven_absence = matches!(lost.loss, Loss::Unknown { .. }) && walk.awaits_a_first_value();
+        // Under rules 4, both states are normal for one lookback after a start or a new selector.
+        let is_unproven_absence =
+            matches!(lost.loss, Loss::Unknown { .. }) && affected.awaits_a_first_value();
         judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || is_unproven_absence);
+        // A fault of the source or the target, if there is one, is listed as the cause of this loss.
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
@@ -86,14 +95,18 @@ impl<'a> ChainWalk<'a> {
     fn verdict_on_loss(&self, lost: &LostInput<'_>) -> Option<Verdict> {
         let would_act = || self.would_respond();
         let verdict = match lost.loss {
+            // Nothing shows that this series should be arriving.
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
-            // The silence itself made a sum low, so the target's state does not answer the symptom.
+            // The silence has made a sum low, and the policy acts on that false symptom, whatever the
+            // target's state.
             Loss::SourceSilent(since) if self.acts_on_silence_since(since) => {
                 Verdict::Blind { would_act: true }
             }
+            // The policy has nothing to do anyway. For example, its target is paused and exports nothing.
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) if !would_act() => {
                 Verdict::NoData
             }
+            // A policy that never had a value pages only if its metric arrives, but cannot be read.
             Loss::Unusable | Loss::Unknown { has_had_data: false } => {
                 let arrives = self.local.catalog.is_some_and(|catalog| catalog.is_unreadable(lost.indicator));
                 Verdict::Blind { would_act: arrives && would_act() }
@@ -116,7 +129,7 @@ impl<'a> ChainWalk<'a> {
     fn acts_on_silence_since(&self, since: UnixMillis) -> bool {
         self.is_low_sum()
             && self.evaluation.finding(self.index).is_some_and(|finding| finding.since > since)
-            && self.policy.action.as_ref().is_some_and(|action| self.standing_hold(action).is_none())
+            && self.policy.action.as_ref().is_some_and(|action| self.deliberate_hold(action).is_none())
     }
 
     /// Returns the policy's witnesses, and the policies to which an undecided expression refers.

@@ -13,6 +13,7 @@ impl ChainWalk<'_> {
     pub(super) fn dead_end(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let finding = self.symptom()?;
         match self.demand(action, finding) {
+            // The target has the requested state, but a goal can be missed all the same.
             Demand::Met => self.goal_fault(),
             Demand::BeyondLimit => Some(self.limit_obstacle(action, finding)),
             Demand::Optional | Demand::Change => self
@@ -31,25 +32,29 @@ impl ChainWalk<'_> {
         if !learned.keeps_missing {
             return None;
         }
+        // A lost series that the goal depends on is the more specific cause.
         Some(match self.lost_input() {
             Some(lost) if !self.works_around(&lost) => self.loss_obstacle(&lost),
             Some(_) | None => holds::missed_goal(),
         })
     }
 
+    /// Describes the limit that keeps the target from changing further while the symptom lasts.
     fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
         if let Some(limit) = self.scaling_limit(action) {
             return limit;
         }
         let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
         let band = match action.controls.up.dead_band {
+            // Every step is at least 1, so such a dead band forbids nothing.
             ..=1 => String::new(),
             band => format!("; its dead band forbids a step of less than {band}"),
         };
         let symptom = describe_symptom(self.policy, finding);
         let detail =
             format!("{symptom}, with {}{state}{band}{}", action.target, self.lowered_max_note(action));
-        if matches!(action.change, ActionKind::SetSlots(_)) || self.must_not_be_outlasted(action) {
+        // Raising `max` would not help a policy that sets a fixed size, reduces its target or makes a choice.
+        if matches!(action.change, ActionKind::SetSlots(_)) || self.should_end_symptom(action) {
             holds::at_set_size(detail)
         } else {
             holds::at_maximum(detail)
@@ -59,7 +64,7 @@ impl ChainWalk<'_> {
     /// Returns why a model's pool stays below the size that its load needs.
     pub(super) fn scaling_limit(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index);
-        // Wrong series also make the limit and the needed size wrong.
+        // Contradictory series come first, because the limit and the needed size are computed from them.
         if let Some(contradiction) = learned.and_then(|learned| learned.contradiction) {
             return Some(holds::contradictory_series(contradiction));
         }

@@ -18,7 +18,8 @@ pub(super) enum Demand {
     /// A model would shrink the pool, which can wait.
     Optional,
     Change,
-    /// The policy asks for more than the target's limits or a bottleneck allow, or its symptom outlasts its change.
+    /// The policy asks for more than the target's limits or a bottleneck allow, or its change has not ended
+    /// the symptom.
     BeyondLimit,
 }
 
@@ -27,6 +28,7 @@ impl ChainWalk<'_> {
     pub(super) fn demand(&self, action: &PolicyAction, finding: &Finding) -> Demand {
         let state = self.target_state();
         let is_met = match action.change {
+            // A plan or a manual change has already responded to these events.
             _ if self.evaluation.is_answered(&self.policy.name) => true,
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale => {
                 return self.demand_on_amount(action, finding).unwrap_or(Demand::Change);
@@ -39,7 +41,8 @@ impl ChainWalk<'_> {
         };
         if !is_met {
             Demand::Change
-        } else if self.must_not_be_outlasted(action) && !self.evaluation.is_answered(&self.policy.name) {
+        } else if self.should_end_symptom(action) && !self.evaluation.is_answered(&self.policy.name) {
+            // The change was meant to end the symptom, but the symptom remains.
             Demand::BeyondLimit
         } else {
             Demand::Met
@@ -54,9 +57,11 @@ impl ChainWalk<'_> {
         else {
             return None;
         };
+        // A size above `max` is out of bounds (PLAN-5), which the planner reports. It is not "at its `max`".
         if amount > max.into() && matches!(action.change, ActionKind::AddSlots(1..)) {
             return Some(Demand::Change);
         }
+        // Calendars can narrow the target's limits.
         let bounds = self.cycle.state().size_bounds(&action.target);
         let min = i64::from(min.max(bounds.min));
         let max = i64::from(max.min(bounds.max));
@@ -65,14 +70,16 @@ impl ChainWalk<'_> {
             |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));
         let can_fall_to =
             |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
+        // `otherwise` is the demand if the target cannot move any further.
         let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
         Some(match action.change {
-            // A backlog at the limit is a fault only if it delays a pipeline, for which the watcher pages.
+            // Load at `max` is a fault, unless the policy only restores capacity or acts for a watcher. The
+            // watcher itself pages if the backlog delays a pipeline.
             ActionKind::AddSlots(1..) if !self.restores_capacity(action) && !is_remedy(self.policy) => {
                 change_if(can_rise_to(max), Demand::BeyondLimit)
             }
             ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
-            ActionKind::AddSlots(_) if self.must_not_be_outlasted(action) => {
+            ActionKind::AddSlots(_) if self.should_end_symptom(action) => {
                 change_if(can_fall_to(min), Demand::BeyondLimit)
             }
             ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
@@ -82,26 +89,28 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                // Any other condition may describe an idle pool, which is no fault.
+                // At the wanted size, a lasting symptom is a fault only if the policy raised the pool against
+                // a load, or was meant to end the symptom. Other conditions may describe an idle pool.
                 let is_above =
                     matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
                 let is_raise = (wanted >= initial && is_above) || (wanted > initial && self.was_raised());
                 let answers_load = is_raise
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
-                let is_outlasted = answers_load || self.must_not_be_outlasted(action);
-                change_if(is_possible, if is_outlasted { Demand::BeyondLimit } else { Demand::Met })
+                let is_symptom_a_fault = answers_load || self.should_end_symptom(action);
+                change_if(is_possible, if is_symptom_a_fault { Demand::BeyondLimit } else { Demand::Met })
             }
             ActionKind::Scale => {
                 let size = finding.observed?;
-                let whole = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+                let to_integer = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+                // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
                 let has_bottleneck = finding.against > Some(Quantity::ZERO);
                 let needs_more = has_bottleneck || self.cycle.required_size_above_max(self.index).is_some();
-                if can_rise_to(whole(size.low)) {
+                if can_rise_to(to_integer(size.low)) {
                     Demand::Change
                 } else if needs_more && (has_bottleneck || !can_rise_to(max)) {
                     Demand::BeyondLimit
-                } else if can_fall_to(whole(size.high)) {
+                } else if can_fall_to(to_integer(size.high)) {
                     Demand::Optional
                 } else {
                     Demand::Met
@@ -116,6 +125,7 @@ impl ChainWalk<'_> {
         })
     }
 
+    /// Returns whether a notification was planned for this occurrence of the symptom, and was delivered.
     fn has_notified(&self, action: &PolicyAction, finding: &Finding) -> bool {
         let state = self.cycle.state();
         let target = state.genesis().target_index(&action.target).and_then(|index| state.target(index));
@@ -123,6 +133,7 @@ impl ChainWalk<'_> {
         let is_planned =
             target.records.get(&self.policy.name).is_some_and(|record| record.told == Some(finding.since));
         let newest = target.recent_plans.iter().rfind(|plan| plan.policy == self.policy.name);
+        // Only recent plans are kept. If the policy has none among them, its plan counts as applied.
         is_planned && newest.is_none_or(|plan| plan.applied)
     }
 

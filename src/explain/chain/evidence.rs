@@ -38,6 +38,7 @@ pub(crate) enum Evidence {
 }
 
 impl ChainWalk<'_> {
+    /// Returns what the newest window shows of the policy's symptom.
     pub(super) fn evidence(&self) -> Evidence {
         let now = self.evaluation.window.closed_at;
         if let Some(finding) = self.symptom().filter(|finding| finding.symptom != Symptom::Blind) {
@@ -56,11 +57,13 @@ impl ChainWalk<'_> {
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
             let indicator = &self.policy.indicator;
+            // A metric that has arrived and is not a level, such as a gauge, is a histogram.
             let is_histogram_mean =
                 || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
             let is_sparse = indicator.statistic.quantile().is_some() || is_histogram_mean();
             return Evidence::Pending { hold, is_sparse };
         }
+        // An unproven finding, or a symptom that the detector has not ended, rules out a recovery.
         let is_doubtful =
             self.evaluation.finding(self.index).is_some() || self.cycle.symptom_start(self.index).is_some();
         if self.symptom().is_none() && (is_doubtful || self.awaits_new_samples()) {
@@ -72,14 +75,17 @@ impl ChainWalk<'_> {
     /// Judges a threshold's reading. Returns `None` if it is clear, or the condition is no threshold.
     fn threshold_evidence(&self) -> Option<Evidence> {
         let Condition::Threshold { side, enter, leave, .. } = self.policy.condition else { return None };
+        // A calendar's condition has the form of a threshold, but reads no metric.
         if self.policy.calendar_condition().is_some() {
             return None;
         }
         if let IndicatorReading::NoSamples { since: Some(since), .. } = self.reading() {
             let indicator = &self.policy.indicator;
+            // A counter without samples had no events, unless an export is missing.
             if indicator.statistic == Statistic::Increase {
                 return self.counter_gap().map(|_| Evidence::Unknown);
             }
+            // Under rules 4, the catalog shows whether the histogram is missing rather than idle.
             let is_missed = self.tracks_senders()
                 && self.local.catalog.is_some_and(|catalog| catalog.is_missed(indicator));
             if is_missed {
@@ -88,6 +94,7 @@ impl ChainWalk<'_> {
             return Some(Evidence::Idle { age: self.evaluation.window.closed_at.since(since) });
         }
         let value = self.reading().value()?;
+        // Both tests are needed, because `enter` and `leave` may be equal.
         let is_unrecovered = |point| match side {
             ThresholdSide::Above => point >= enter || point > leave,
             ThresholdSide::Below => point <= enter || point < leave,
@@ -116,6 +123,7 @@ impl ChainWalk<'_> {
         self.inputs().any(|(indicator, reading)| {
             let IndicatorReading::NoSamples { since: Some(since), .. } = reading else { return false };
             let mut ended = catalog.ended_series(&indicator.selector);
+            // A series that ended before the last sample does not explain the missing value.
             ended.any(|(series, at)| at >= since && selector_matches(rules, &indicator.selector, series))
         })
     }

@@ -19,7 +19,7 @@ const ZERO: Interval = Interval::point(Quantity::ZERO);
 impl ChainWalk<'_> {
     /// Returns whether the expression would hold if its counters without samples had no events.
     pub(super) fn holds_without_events(&self) -> bool {
-        is_true(&self.steps(|_, events| events))
+        is_true(&self.evaluate_steps(|_, events| events))
     }
 
     /// Returns whether the expression would hold if each counter had risen by its upper bound.
@@ -27,22 +27,25 @@ impl ChainWalk<'_> {
         let upper_bound = |indicator: &Indicator, events| {
             Interval::point(self.bound_by_first_values(indicator, events).high)
         };
-        is_true(&self.steps(upper_bound))
+        is_true(&self.evaluate_steps(upper_bound))
     }
 
     /// Returns whether the expression's values are too wide for it, or make it divide by zero. An idle 0 / 0 is harmless.
     pub(super) fn has_undecidable_values(&self) -> bool {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return false };
-        let values = self.steps(|_, events| events);
+        let values = self.evaluate_steps(|_, events| events);
         // The steps are in postfix order, so each one takes its operands from the top of this stack.
         let mut operands: Vec<Operand> = Vec::new();
         for (step, value) in expression.steps().iter().zip(values) {
             let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+            // A step is idle if it lacks a value only because nothing is happening.
             let is_idle = match (step, value) {
                 (_, StepValue::Number(_) | StepValue::Condition(_)) => false,
                 (ExpressionStep::Found(policy), _) => !self.has_lost_histogram(policy),
+                // An input that is really lost is reported separately, as a `Loss`.
                 (ExpressionStep::Input(_), _) => true,
                 (ExpressionStep::Divide, _) if taken[0].value == StepValue::Number(ZERO.into()) => true,
+                // One doubtful alternative may hide the symptom, even if the others are idle.
                 (ExpressionStep::Any(_), _) => !taken.iter().any(Operand::is_doubtful),
                 (_, _) => taken.iter().any(|operand| operand.is_idle),
             };
@@ -51,7 +54,8 @@ impl ChainWalk<'_> {
         operands.last().is_some_and(Operand::is_doubtful)
     }
 
-    /// Returns whether the policy's histogram stopped while it had new values. Other losses are found from that policy.
+    /// Returns whether the policy's histogram stopped while it had new values. It is false for a loss that
+    /// `lost_input` finds, because that one is reported as the loss of a dependency.
     fn has_lost_histogram(&self, policy: &str) -> bool {
         let state = self.cycle.state();
         state.genesis().policy_index(policy).is_some_and(|index| {
@@ -62,7 +66,7 @@ impl ChainWalk<'_> {
 
     /// Returns the value of each step of the expression, or nothing if the condition is no expression. A counter
     /// without samples counts as zero, and `assume` narrows the increase of any other.
-    fn steps(&self, assume: impl Fn(&Indicator, Interval) -> Interval) -> Vec<StepValue> {
+    fn evaluate_steps(&self, assume: impl Fn(&Indicator, Interval) -> Interval) -> Vec<StepValue> {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return Vec::new() };
         let values = Vec::from_iter(self.inputs().map(|(indicator, reading)| {
             let is_counter = indicator.statistic == Statistic::Increase;
@@ -77,6 +81,7 @@ impl ChainWalk<'_> {
         }));
         expression.evaluate(&values, |policy| {
             let index = self.cycle.state().genesis().policy_index(policy)?;
+            // Another policy that is undecided is unknown, not false.
             if index != self.index && self.cycle.is_undecided(policy) {
                 return None;
             }

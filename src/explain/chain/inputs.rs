@@ -30,11 +30,13 @@ impl ChainWalk<'_> {
         if self.evaluation.window.finality == Finality::Unconfirmed {
             return Err(self.too_few_reports());
         }
+        // A calendar reads no metric, so it has no telemetry links.
         if let Some(schedule) = self.policy.calendar_condition() {
             return self.check_calendar(&schedule);
         }
         let is_unconfirmed = finding.is_some_and(|finding| finding.symptom == Symptom::Unconfirmed);
         let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
+        // A loss ends the chain only if it is the reason why the policy does nothing.
         let is_first_obstacle = |lost: &LostInput<'_>| match lost.loss {
             // A policy with a fallback acts on this loss.
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
@@ -52,24 +54,28 @@ impl ChainWalk<'_> {
         };
         let mut lost = self.lost_input();
         if let Some(lost) = lost.take_if(|lost| is_first_obstacle(lost) && !self.works_around(lost)) {
+            // An imprecise value has arrived, so its telemetry links are satisfied.
             if lost.loss == Loss::Imprecise {
                 self.pass_readings();
             }
             return Err(self.loss_obstacle(&lost));
         }
         // A goal can work without some of its series. Their loss is shown with what it has learned.
-        let spared = if self.is_checked_goal() { lost } else { None };
-        let may_lack_events = is_quiet && !self.is_decided() && !self.watches_silence() && spared.is_none();
+        let optional_loss = if self.is_checked_goal() { lost } else { None };
+        // No needed input is lost, so a quiet policy without a value has had no events to count.
+        let may_lack_events =
+            is_quiet && !self.is_decided() && !self.watches_silence() && optional_loss.is_none();
         if may_lack_events && let Some(no_events) = self.no_events() {
             return Err(no_events);
         }
         self.pass_readings();
         if let Some(learned) = self.cycle.learned_scaling(self.index) {
-            self.pass_learned(&learned, spared.as_ref());
+            self.pass_learned(&learned, optional_loss.as_ref());
         }
         self.check_condition(decision, finding)
     }
 
+    /// Checks the link of the policy's condition, from the planner's decision and the detector's finding.
     fn check_condition(&mut self, decision: &PolicyDecision, finding: Option<&Finding>) -> Check {
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
@@ -89,6 +95,8 @@ impl ChainWalk<'_> {
             (PolicyDecision::Quiet { .. }, _) => Err(self.explain_no_finding()),
             (_, Some(finding)) => {
                 let mut detail = self.describe_finding(finding);
+                // A model's finding is new in every window, and the other two descriptions already have a
+                // time.
                 if !matches!(finding.symptom, Symptom::Capacity | Symptom::Absence | Symptom::Blind) {
                     detail += &format!(" since {}", format_time(finding.since));
                 }
@@ -109,8 +117,8 @@ impl ChainWalk<'_> {
     }
 
     /// Adds what a model has learned, and the loss of a series that it can do without.
-    fn pass_learned(&mut self, learned: &LearnedScaling, spared: Option<&LostInput<'_>>) {
-        let loss = spared.map(|lost| self.loss_obstacle(lost));
+    fn pass_learned(&mut self, learned: &LearnedScaling, optional_loss: Option<&LostInput<'_>>) {
+        let loss = optional_loss.map(|lost| self.loss_obstacle(lost));
         let cause = loss.map_or_else(String::new, |loss| format!("; {}: {}", loss.summary, loss.step.detail));
         self.pass(Link::Learned, format!("{learned}{cause}"));
     }
@@ -126,6 +134,7 @@ impl ChainWalk<'_> {
             .next("see `quorate status`")
     }
 
+    /// Checks whether the newest window ends at a time at which the policy's schedule fires.
     fn check_calendar(&mut self, schedule: &Schedule) -> Check {
         let calendar = self.cycle.state().genesis().governance.calendars.get(&schedule.calendar);
         let obstacle =
@@ -161,6 +170,7 @@ impl ChainWalk<'_> {
         let inputs = expression.names().iter().zip(self.evaluation.readings(self.index));
         let inputs: Vec<String> =
             inputs.map(|(name, reading)| format!("{name} = {}", describe_reading(&reading))).collect();
+        // An expression without inputs refers only to other policies.
         if inputs.is_empty() { "what other policies found".to_owned() } else { inputs.join(", ") }
     }
 
@@ -205,6 +215,7 @@ impl ChainWalk<'_> {
             self.describe_inputs(),
             describe_condition(self.policy)
         );
+        // With an upper bound, no samples are missing. Only the order of failures and successes is unknown.
         let is_bounded = self.reading().value().is_some_and(|count| !count.is_unbounded());
         if is_bounded && matches!(self.policy.condition, Condition::Failing(_)) {
             let summary = "it may be failing, but a success may lie between its failures";
@@ -220,12 +231,15 @@ impl ChainWalk<'_> {
             )
     }
 
+    /// Explains why a policy that has its inputs has no finding: it is still learning, waits for samples or
+    /// for its `for` time, or its condition is undecided or false.
     fn explain_no_finding(&self) -> Box<Obstacle> {
         if let Some(why) = self.evaluation.unready_reason(self.index) {
             return learning(why.to_owned());
         }
         let condition = &self.policy.condition;
         let reading = self.reading();
+        // A model has a finding in every window in which it has new samples.
         if matches!(condition, Condition::Capacity(_) | Condition::Goal(_)) {
             let detail = "the pool is sized only in a window with new samples of all its series";
             return Obstacle::new(
@@ -237,6 +251,7 @@ impl ChainWalk<'_> {
             );
         }
         let pending = self.cycle.pending_symptom(self.index);
+        // `comparison` describes a pending symptom. Only a threshold has numbers to show.
         let comparison = match (condition, reading.value()) {
             (_, Some(value)) if straddles_threshold(self.policy, value) && pending.is_none() => {
                 return self.undecided();

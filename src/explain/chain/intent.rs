@@ -38,10 +38,11 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns whether a symptom would lead to a plan, or would page because it outlasts one.
+    /// Returns whether a symptom would lead to a plan, or to a page because the last plan should have ended
+    /// it.
     pub(super) fn would_act(&self, action: &PolicyAction) -> bool {
-        (!self.is_at_rest(action) || self.must_not_be_outlasted(action))
-            && self.standing_hold(action).is_none()
+        (!self.is_in_requested_state(action) || self.should_end_symptom(action))
+            && self.deliberate_hold(action).is_none()
     }
 
     /// Returns whether a person has scaled the pool to zero, which no plan could have done. It then exports nothing.
@@ -51,9 +52,9 @@ impl ChainWalk<'_> {
             && self.target_state().and_then(DesiredState::numeric_value) == Some(0)
     }
 
-    /// Returns whether the target is where the policy would put it, so that a symptom would change nothing. A paused
-    /// pipeline may export nothing, and so may a counter of rejections once a rate is back at its maximum.
-    pub(super) fn is_at_rest(&self, action: &PolicyAction) -> bool {
+    /// Returns whether the target is already in the state that the policy asks for, so that a symptom would
+    /// change nothing. Missing data is then normal: a paused pipeline, for example, may export nothing.
+    pub(super) fn is_in_requested_state(&self, action: &PolicyAction) -> bool {
         let state = self.target_state();
         let amount = state.and_then(DesiredState::numeric_value);
         let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
@@ -68,6 +69,7 @@ impl ChainWalk<'_> {
                 Some(TargetKind::Pool { min, .. } | TargetKind::Number { min, .. }),
             ) => amount == Some(*min),
             (ActionKind::SetSlots(wanted), _) => amount == Some(wanted),
+            // `max` is the normal state only for a policy that restores capacity. For others it is a limit.
             (
                 ActionKind::AddSlots(1..),
                 Some(TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }),
@@ -97,12 +99,13 @@ impl ChainWalk<'_> {
     }
 
     /// Returns whether the policy makes a reduction or a choice that is meant to end its symptom.
-    pub(super) fn must_not_be_outlasted(&self, action: &PolicyAction) -> bool {
+    pub(super) fn should_end_symptom(&self, action: &PolicyAction) -> bool {
         (self.is_reduction(action) || matches!(action.change, ActionKind::Choose(_)))
             && action.controls.judged != SuccessCriterion::ByNothing
             && !self.can_wait(action)
     }
 
+    /// Returns whether the policy shrinks its target because it is idle, and not because of a fault.
     pub(super) fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
         let amount = self.target_state().and_then(DesiredState::numeric_value);
         let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
@@ -110,10 +113,12 @@ impl ChainWalk<'_> {
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
         let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        // A reduction that is not expected to end its symptom does not respond to a fault.
         if lowers && (self.acts_when_calm(action) || is_unjudged_expression) {
             return true;
         }
-        // A low value can also be a fault, such as a low rate of successes.
+        // A low value can also be a fault, such as a low rate of successes. It means idleness only if another
+        // policy grows the same target under load.
         is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
     }
 
@@ -125,6 +130,7 @@ impl ChainWalk<'_> {
             let Some(action) = &policy.action else { return false };
             let raises = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::Scale)
                 || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) > initial);
+            // A template has one instance for each target, named `template@target`.
             let is_for_target = || match &genesis.policies[instances] {
                 [only] => only.action.as_ref().is_some_and(|action| action.target == *target),
                 _ => genesis.policy(&format!("{}@{target}", policy.name)).is_some(),

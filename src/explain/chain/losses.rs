@@ -65,16 +65,18 @@ impl<'a> ChainWalk<'a> {
     pub(super) fn is_decided(&self) -> bool {
         let (decision, _) = self.evaluation.decision(self.index);
         match self.evaluation.finding(self.index) {
+            // A model has a finding even if it lacks some inputs, so its finding proves nothing about them.
             Some(finding) => finding.symptom.certainty() == Certainty::Proven && !self.sizes_a_pool(),
             None => {
+                // Only an expression can be proven false while some of its inputs are missing.
                 let is_expression = matches!(self.policy.condition, Condition::Expression { .. });
                 let has_no_symptom =
                     matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom });
-                if !is_expression || !has_no_symptom {
-                    return false;
-                }
-                !self.cycle.is_undecided(&self.policy.name)
-                    || self.cycle.pending_symptom(self.index).is_some()
+                let is_false_or_pending = || {
+                    !self.cycle.is_undecided(&self.policy.name)
+                        || self.cycle.pending_symptom(self.index).is_some()
+                };
+                is_expression && has_no_symptom && is_false_or_pending()
             }
         }
     }
@@ -82,20 +84,21 @@ impl<'a> ChainWalk<'a> {
     /// Returns whether the policy counts the events of `series`, and one burst of them may have met its condition.
     pub(super) fn is_undecided_by(&self, series: &SeriesKey) -> bool {
         let rules = self.cycle.state().genesis().rules;
-        let counts = |indicator: &Indicator| {
+        let counts_series = |indicator: &Indicator| {
             indicator.statistic == Statistic::Increase && selector_matches(rules, &indicator.selector, series)
         };
         // A burst stays in the reading for the period `over`, so it can only outlast a shorter `hold`.
-        let outlasts = |hold| hold == Millis::ZERO || self.policy.over > Some(hold);
+        let burst_outlasts = |hold| hold == Millis::ZERO || self.policy.over > Some(hold);
         let may_fire = match self.policy.condition {
-            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => outlasts(hold),
+            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => burst_outlasts(hold),
             Condition::Expression { hold, .. } => {
-                return outlasts(hold)
-                    && self.inputs().any(|(indicator, _)| counts(indicator))
+                return burst_outlasts(hold)
+                    && self.inputs().any(|(indicator, _)| counts_series(indicator))
                     && self.has_undecidable_values()
                     && self.holds_with_all_possible_events();
             }
             Condition::Failing(_) => true,
+            // These conditions do not test for a high count of events.
             Condition::Threshold { side: ThresholdSide::Below, .. }
             | Condition::Absence { .. }
             | Condition::Inactivity { .. }
@@ -106,15 +109,17 @@ impl<'a> ChainWalk<'a> {
             | Condition::Detection { .. } => false,
         };
         may_fire
-            && counts(&self.policy.indicator)
+            && counts_series(&self.policy.indicator)
             && self.reading().value().is_some_and(|value| {
                 straddles_threshold(self.policy, self.bound_by_first_values(&self.policy.indicator, value))
             })
     }
 
-    /// Gives a lower bound the upper bound that the first values account for. Its other doubts have their own pages.
+    /// Gives an unbounded reading the upper bound that it has if the large first values of new counters were
+    /// all new events. Other causes of a missing bound have pages of their own.
     pub(super) fn bound_by_first_values(&self, indicator: &Indicator, reading: Interval) -> Interval {
         let Some(catalog) = self.local.catalog else { return reading };
+        // An incomplete list of first values would give a bound that is too low.
         if !reading.is_unbounded() || !catalog.lists_all_first_values() {
             return reading;
         }
@@ -172,7 +177,8 @@ impl<'a> ChainWalk<'a> {
             && self.inputs().all(|(indicator, reading)| is_usable(indicator, reading))
     }
 
-    /// Returns how the policy's input at `position` is lost, if it is. Position 0 is the main input.
+    /// Returns how the policy's input at `position` is lost, or `None` if it has a usable value or merely has
+    /// no events. Position 0 is the main input.
     fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
         let source = || {
             let inputs = self.local.inputs;
@@ -189,6 +195,7 @@ impl<'a> ChainWalk<'a> {
                 {
                     return Some(Loss::SourceSilent(since));
                 }
+                // Imprecision concerns the whole condition, so it is reported once, for the main input.
                 let is_imprecise = position == 0
                     && !self.is_decided()
                     && (undecided_reason(self.policy, reading).is_some() || self.has_undecidable_values())
@@ -199,6 +206,7 @@ impl<'a> ChainWalk<'a> {
                 let has_had_data = self.cycle.state().has_had_value(index()?) || has_source();
                 return Some(Loss::Unknown { has_had_data });
             }
+            // Silence is the symptom of this policy, but without a usual interval it cannot detect it.
             IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 }
                 if watches_silence && self.tracks_senders() =>
             {
@@ -213,16 +221,20 @@ impl<'a> ChainWalk<'a> {
             }
             IndicatorReading::NoSamples { since, .. } => since,
         };
-        // A lack of events would only ask for the state that the target already has.
+        // A missing counter is harmless if the target is already in the state that the policy asks for.
         let is_harmless = || {
             indicator.statistic == Statistic::Increase
-                && self.policy.action.as_ref().is_some_and(|action| self.is_at_rest(action))
+                && self.policy.action.as_ref().is_some_and(|action| self.is_in_requested_state(action))
         };
         let needs_samples = (watches_silence || !self.counts_events(indicator, index()?)) && !is_harmless();
+        let may_lack_events = || !needs_samples && has_source();
+
+        // `since` is `None` if the series has never had a sample.
         match (since, source()) {
             (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
                 Some(Loss::Stopped(since))
             }
+            // Missing samples probably mean no events here, but the policy cannot act on that assumption.
             (_, SourceState::Present)
                 if indicator.statistic == Statistic::Increase
                     && !is_harmless()
@@ -230,11 +242,13 @@ impl<'a> ChainWalk<'a> {
             {
                 Some(Loss::Uncounted)
             }
-            (None, _) if self.is_unusable(indicator, !needs_samples && has_source()) => Some(Loss::Unusable),
+            (None, _) if self.is_unusable(indicator, may_lack_events()) => Some(Loss::Unusable),
             (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
+            // From here on, the series may lack events, so only the state of its source can show a loss.
             (None, SourceState::Absent) => Some(Loss::NeverRead),
             (_, SourceState::SilentSince(since)) => Some(Loss::SourceSilent(since)),
             (Some(since), SourceState::Absent) => Some(Loss::StoppedBeforeStart(since)),
+            // The metric has not arrived since the replica started, so it may be a gauge that has stopped.
             (Some(since), SourceState::Present)
                 if indicator.statistic == Statistic::Mean && self.is_level(indicator).is_none() =>
             {
@@ -253,6 +267,7 @@ impl<'a> ChainWalk<'a> {
         };
         let IndicatorReading::NoSamples { learned_interval_ms, .. } = self.reading() else { return None };
         let state = self.cycle.state();
+        // Repeat the detector's test from the last real sample, as if no window had been unknown.
         let without_losses =
             IndicatorReading::NoSamples { since: state.last_sampled(self.index), learned_interval_ms };
         without_losses
@@ -272,14 +287,15 @@ impl<'a> ChainWalk<'a> {
         }
         let catalog = self.local.catalog?;
         let parameters = &self.cycle.state().genesis().parameters;
-        // A running total also ends with its process, so only a short absence is a gap.
+        // A periodic counter also disappears when its process exits, so only a short absence is a gap.
         let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
         // A histogram has no quantile or mean in an export without events. Occasional processes that export
         // once have no usual interval.
         let is_running_total = indicator.statistic == Statistic::Increase
             && catalog.is_metric_periodic(indicator)
             && learned_interval_ms > 0;
-        // Exports are counted whenever a window closes, so one that was counted after this window's end may be in the next.
+        // Exports are counted only when a window closes. This is the period in which an export would
+        // certainly have given this window a sample.
         let without_samples = since.plus(parameters.grace).plus(parameters.window)..self.window_end();
         let is_gap = (is_short && is_running_total)
             || self.local.inputs?.awaits_export(indicator, catalog, without_samples);
@@ -320,8 +336,11 @@ impl<'a> ChainWalk<'a> {
     /// Returns whether the policy can treat a lack of samples as a lack of events. `index` is that of the reading.
     fn counts_events(&self, indicator: &Indicator, index: usize) -> bool {
         match indicator.statistic {
+            // These read gauges, which always have a value.
             Statistic::Last | Statistic::Min | Statistic::Max => false,
+            // For a lower threshold, a lack of events is the symptom, so it needs samples that prove it.
             Statistic::Increase => !self.fires_without_events(),
+            // A mean can be that of a histogram, which may be idle, or that of a gauge.
             Statistic::Mean => {
                 self.is_level(indicator) != Some(true)
                     && self.cycle.state().value_origin(index) != ValueOrigin::Level
@@ -330,6 +349,7 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
+    /// Returns whether the metric is a level, such as a gauge, or `None` if this replica has not received it.
     pub(super) fn is_level(&self, indicator: &Indicator) -> Option<bool> {
         self.local.catalog?.is_level(indicator)
     }
@@ -345,6 +365,7 @@ impl<'a> ChainWalk<'a> {
         let name = &self.policy.name;
         match series.get(position) {
             None => false,
+            // Jobs that arrived earlier can still finish, so only the balance of jobs proves new arrivals.
             Some(JobSeries::Arrivals) => inputs.is_some_and(|inputs| inputs.has_uncounted_arrivals(name)),
             Some(JobSeries::Work | JobSeries::Completions | JobSeries::Backlog | JobSeries::Running) => {
                 rises(JobSeries::Work)
@@ -364,6 +385,7 @@ impl<'a> ChainWalk<'a> {
         matches!(catalog.explain_missing_value(indicator), MissingValueDiagnosis::Unusable(_))
     }
 
+    /// Describes a lost input, with the next step for an operator.
     pub(super) fn loss_obstacle(&self, lost: &LostInput<'_>) -> Box<Obstacle> {
         let series = describe_selector(&lost.indicator.selector);
         let blocked = |reason, summary, detail: String| {
@@ -373,6 +395,7 @@ impl<'a> ChainWalk<'a> {
             Loss::NeverRead => self.never_read(lost.indicator, &series, "it has never had a reading"),
             Loss::Unusable => self.never_read(lost.indicator, &series, "it cannot read its series"),
             Loss::Stopped(since) => {
+                // A goal that still has a finding grows its pool by the backlog alone.
                 let can_grow = matches!(self.policy.condition, Condition::Goal(_))
                     && self.symptom().is_some()
                     && !self.works_around(lost);
@@ -432,6 +455,7 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
+    /// Describes an input that has never had a value, with the catalog's diagnosis if there is one.
     fn never_read(&self, indicator: &Indicator, series: &str, summary: &str) -> Box<Obstacle> {
         let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
         {
@@ -448,8 +472,10 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the reason of a policy that has no events to count, and has lost nothing.
     pub(super) fn no_events(&self) -> Option<Box<Obstacle>> {
-        let needed = if matches!(self.policy.condition, Condition::Failing(_)) { 1 } else { usize::MAX };
-        let (indicator, since) = self.inputs().take(needed).find_map(|(indicator, reading)| {
+        // A `failing` condition has events only if its first input, the counter of failures, has some.
+        let inputs_to_check =
+            if matches!(self.policy.condition, Condition::Failing(_)) { 1 } else { usize::MAX };
+        let (indicator, since) = self.inputs().take(inputs_to_check).find_map(|(indicator, reading)| {
             let IndicatorReading::NoSamples { since, .. } = reading else { return None };
             Some((indicator, since))
         })?;

@@ -33,6 +33,7 @@ pub(super) struct NewestPlan<'a> {
 }
 
 impl NewestPlan<'_> {
+    /// Describes the plan and how far it has come, such as "plan 7 of grow (2 -> 4 slots, ..., applied)".
     pub(super) fn describe(&self) -> String {
         let progress = match (self.record.applied, self.awaited, self.mode, &self.obstacle) {
             (true, ..) if self.is_undone => "applied, and undone since".to_owned(),
@@ -77,6 +78,7 @@ impl NewestPlan<'_> {
 }
 
 impl<'a> ChainWalk<'a> {
+    /// Returns the newest logged plan of the policy's target, with its approvals and its progress.
     pub(super) fn newest_plan(&self) -> Option<NewestPlan<'a>> {
         let state = self.cycle.state();
         let target = &self.policy.action.as_ref()?.target;
@@ -96,6 +98,7 @@ impl<'a> ChainWalk<'a> {
             obstacle: state.apply_obstacle(index),
             awaited,
             has_receipt: state.plan_without_receipt(index).is_none(),
+            // A retry or a notification leaves no state that could be undone.
             is_undone: plan.document().desired.is_persistent()
                 && state.target(index)?.state == plan.document().rollback,
         })
@@ -104,6 +107,7 @@ impl<'a> ChainWalk<'a> {
     /// Returns the obstacle if the target's newest plan waits for operators, and an agent could apply it.
     pub(super) fn pending_approval(&self) -> Option<Box<Obstacle>> {
         let obstacle = self.newest_plan()?.approval_obstacle()?;
+        // An approval would not help, so the missing agent is reported instead.
         if self.missing_agent().is_some() {
             return None;
         }
@@ -130,8 +134,8 @@ impl<'a> ChainWalk<'a> {
         plans.skip(usize::from(newest.is_in_flight())).take_while(|plan| !plan.applied).count()
     }
 
-    /// Returns the target's newest plan, if it is valid and an agent should have answered it long ago. Under earlier
-    /// rules, such a plan is issued again.
+    /// Returns the target's newest plan, if it may be applied and its receipt is long overdue. Rules 1 to 3
+    /// issue such a plan again, so this applies only from rules 4.
     pub(super) fn overdue_plan(&self) -> Option<NewestPlan<'a>> {
         let state = self.cycle.state();
         let genesis = state.genesis();
@@ -158,6 +162,7 @@ impl<'a> ChainWalk<'a> {
         };
         let seq = plan.document.seq;
         let obstacle = if let Some(approval) = plan.approval_obstacle() {
+            // Without an agent, an approval would not help.
             self.missing_agent().unwrap_or(approval)
         } else if plan_awaiting_agent(self.cycle, self.policy).is_some() {
             let (state, detail) = match self.missing_agent() {
@@ -170,6 +175,7 @@ impl<'a> ChainWalk<'a> {
             Obstacle::new(Link::Agent, state, "agent", format!("plan {seq} waits for its agent"), detail)
                 .next("if this lasts, check that the target's agent runs, and read its log")
         } else {
+            // The plan has a receipt, has expired or may not be applied, so it is not in flight.
             return Ok(());
         };
         self.pass_certificate(&plan);
@@ -209,6 +215,7 @@ impl<'a> ChainWalk<'a> {
                 detail,
             )
         } else {
+            // A plan can also be in the mode `Waiting` for reasons that have nothing to do with approvals.
             let is_unapproved = plan.mode == Mode::Waiting
                 && matches!(
                     plan.obstacle,
@@ -243,7 +250,8 @@ pub(crate) fn plan_awaiting_agent(cycle: &Cycle, policy: &Policy) -> Option<Cycl
     awaits_agent.then_some(plan.seq)
 }
 
-/// The cycle number is left out: a plan that is not certified is derived again in every cycle.
+/// Returns the obstacle of a plan that is not certified yet. It has no cycle number, because such a plan is
+/// derived again in every cycle.
 pub(super) fn awaits_certificate(detail: impl Into<String>) -> Box<Obstacle> {
     Obstacle::new(
         Link::Certificate,

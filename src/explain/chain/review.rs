@@ -75,7 +75,7 @@ impl<'a> PolicyReview<'a> {
 
     /// Returns whether a stop, a freeze or the like keeps the policy from acting.
     pub(crate) fn is_held(&self) -> bool {
-        self.walk.policy.action.as_ref().is_some_and(|action| self.walk.standing_hold(action).is_some())
+        self.walk.policy.action.as_ref().is_some_and(|action| self.walk.deliberate_hold(action).is_some())
     }
 
     /// Returns whether a value only repeats an earlier sample.
@@ -93,6 +93,7 @@ impl<'a> PolicyReview<'a> {
         matches!(inputs.source_state(&self.walk.policy.indicator, catalog), SourceState::SilentSince(_))
     }
 
+    /// Returns who has paused the policy's target. Another policy's pause does not count.
     pub(crate) fn pause(&self) -> Pause {
         let state = self.walk.cycle.state();
         let Some(action) = &self.walk.policy.action else { return Pause::None };
@@ -101,7 +102,8 @@ impl<'a> PolicyReview<'a> {
             Some(author) if author != self.walk.policy.name => Pause::None,
             Some(_) if state.is_taken_over(target) => Pause::ByPerson { has_taken_over: true },
             Some(_) => Pause::ByPolicy,
-            None if action.change == ActionKind::Pause && self.walk.is_at_rest(action) => {
+            // The target is paused, but no plan paused it.
+            None if action.change == ActionKind::Pause && self.walk.is_in_requested_state(action) => {
                 Pause::ByPerson { has_taken_over: false }
             }
             None => Pause::None,
@@ -129,7 +131,8 @@ impl<'a> PolicyReview<'a> {
             .worded(walk.word_symptom(self.judgement.as_ref()))
     }
 
-    /// Returns the judgement as a fault of this kind.
+    /// Returns the judgement as a fault of this kind, with its causes, its consequences and the text of its
+    /// page.
     pub(crate) fn fault(&self, kind: ProblemKind) -> Fault {
         let judgement = self.judgement.as_ref();
         let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
@@ -143,7 +146,7 @@ impl<'a> PolicyReview<'a> {
             fault = fault.caused_by(judgement.causes.clone()).causing(judgement.consequences.clone());
         }
         if matches!(kind, ProblemKind::PolicyBlind | ProblemKind::NoData) {
-            // A symptom that pages cannot be answered, or seen to end, until the data is back.
+            // Without data, the loop can neither answer a symptom nor see it end, so that is a consequence.
             fault
                 .causing(vec![ProblemKind::Unanswered.about(self.subject())])
                 .worded(self.walk.word_blindness(obstacle))

@@ -85,14 +85,17 @@ impl Judgement {
 }
 
 impl ChainWalk<'_> {
-    /// Returns `None` if the policy can see and has nothing to do.
+    /// Combines the verdicts on the policy's inputs and on its symptom. Returns `None` if the policy has its
+    /// data and nothing to do.
     pub(super) fn judge(&self) -> Option<Judgement> {
         let blindness = self.judge_inputs();
         let input_verdict = blindness.as_ref().map(|blindness| blindness.verdict);
+        // Blindness that keeps the policy from acting outranks any finding.
         if input_verdict == Some(Verdict::Blind { would_act: true }) {
             return blindness;
         }
-        // A model sizes its pool from the backlog even before the first job has finished.
+        // A symptom is judged even if an input is missing: a model sizes its pool from the backlog before the
+        // first job has finished.
         let has_symptom = self.symptom().is_some();
         let judgement = if blindness.is_none() || has_symptom { self.judge_finding() } else { None };
         let awaits_witness = |judgement: &Judgement| {
@@ -108,15 +111,19 @@ impl ChainWalk<'_> {
         }
     }
 
+    /// Judges what the loop does about the policy's symptom, and links the related problems. Returns `None`
+    /// if the policy has no action, or nothing needs to change.
     fn judge_finding(&self) -> Option<Judgement> {
         let action = self.policy.action.as_ref()?;
         let Some(finding) = self.symptom() else {
+            // A pending symptom is listed only if it never matures, which means that gaps keep restarting it.
             if self.cycle.pending_symptom(self.index).is_some()
                 && self.would_respond()
                 && !self.can_wait(action)
             {
                 return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
             }
+            // Without a new and certain decision, the previous verdict stays.
             let is_doubtful = self.evaluation.finding(self.index).is_some();
             if self.awaits_new_samples() || is_doubtful {
                 return Some(Judgement::new(Verdict::Unchanged, None));
@@ -130,8 +137,9 @@ impl ChainWalk<'_> {
         }
         let target = || Subject::Target(action.target.to_string());
         let mut judgement = self.judge_symptom(action);
-        // A model has a new finding in every window.
+        // A model has a new finding in every window, so its start time means nothing.
         judgement.since = (finding.symptom != Symptom::Capacity).then_some(finding.since);
+        // Problems are linked by key, and a key without a problem is ignored. So all candidates are listed.
         if judgement.verdict == Verdict::Held {
             judgement.causes.push(ProblemKind::Stopped.about(target()));
             judgement.causes.extend(self.pause_cap());
@@ -176,6 +184,7 @@ impl ChainWalk<'_> {
 
     /// Returns whether a hold only limits the pace at which the policy gives up idle capacity or asks for approvals.
     fn is_deliberate_pace(&self, action: &PolicyAction, why: &HoldReason) -> bool {
+        // The other targets count as changing only because operators have not approved their plans yet.
         if matches!(why, HoldReason::TooManyChanging { .. })
             && action.controls.approvals.needed > 0
             && self.has_unapproved_sibling()
@@ -223,13 +232,14 @@ impl ChainWalk<'_> {
             | PolicyDecision::TookBack { .. }
             | PolicyDecision::Advised { .. } => None,
         };
-        if let Some(obstacle) = self.standing_hold(action).or_else(|| self.pending_approval()) {
+        if let Some(obstacle) = self.deliberate_hold(action).or_else(|| self.pending_approval()) {
             judged(Verdict::Held, obstacle)
         } else if let Some(veto) = self.evaluation.veto(self.index) {
             judged(self.verdict_on_veto(action, veto), vetoes::obstacle(veto))
         } else if let Some((Verdict::Held, why)) = hold {
-            let is_unseen = matches!(why, HoldReason::Proposal { .. }) && self.is_held_unattended(action);
-            let verdict = if is_unseen { Verdict::Unanswered } else { Verdict::Held };
+            // No person has chosen this hold, so it must not suppress the page.
+            let is_unattended = matches!(why, HoldReason::Proposal { .. }) && self.is_held_unattended(action);
+            let verdict = if is_unattended { Verdict::Unanswered } else { Verdict::Held };
             judged(verdict, holds::obstacle(why, self.policy, action))
         } else if let Some(obstacle) = self.dead_end(action) {
             judged(Verdict::Unanswered, obstacle)
@@ -238,6 +248,7 @@ impl ChainWalk<'_> {
         } else if let Some((verdict, why)) = hold {
             judged(verdict, holds::obstacle(why, self.policy, action))
         } else if self.newest_plan().is_none_or(|plan| !self.is_of_recent_cycle(plan.document.seq)) {
+            // Nothing holds the policy back, so it has derived a plan. But no recent plan is in the log.
             judged(
                 Verdict::Uncertified,
                 super::plan::awaits_certificate("it is derived in every cycle, but never logged"),
@@ -247,15 +258,17 @@ impl ChainWalk<'_> {
         }
     }
 
+    /// Returns whether a veto is temporary, is deliberate, or leaves the symptom unanswered.
     fn verdict_on_veto(&self, action: &PolicyAction, veto: &Veto) -> Verdict {
         match veto {
+            // The next sample ends this veto.
             Veto::StaleSample { .. } => Verdict::InProgress,
             // The policy that made the pause pages already.
             Veto::PagedPause { paused_by } if self.is_acting(paused_by) => Verdict::Held,
             // The cap itself pages, once for all of a template's targets.
             Veto::PauseCap { .. } if self.pause_cap().is_some() => Verdict::Held,
             Veto::ScheduledPause { .. } => Verdict::Held,
-            // People set the pace of approvals.
+            // Operators set the pace of approvals, and releasing idle capacity is never urgent.
             Veto::TooManyChanging { .. }
                 if action.controls.approvals.needed > 0 || self.releases_idle_capacity(action) =>
             {
@@ -282,7 +295,7 @@ impl ChainWalk<'_> {
     }
 
     /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom.
-    pub(super) fn standing_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+    pub(super) fn deliberate_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         if let Some(shadow) = self.shadow_obstacle(action) {
             return Some(shadow);
@@ -291,13 +304,15 @@ impl ChainWalk<'_> {
             return Some(stop);
         }
         let now = state.now()?;
-        // A member that no agent can list may have returned, so its symptom is unanswered instead.
+        // A member counts as deleted only while an agent's list confirms it. Otherwise it may have returned,
+        // and its symptom is unanswered.
         if let Some(target) = state.genesis().target(&action.target)
             && state.inventory().is_missing_now(target, now) == Some(true)
         {
             return Some(holds::leaving());
         }
         let why = calendar_hold(state.genesis(), self.policy, now)?;
+        // A calendar that is out of date also blocks plans, but not on purpose.
         (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
     }
 

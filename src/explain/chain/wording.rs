@@ -22,7 +22,7 @@ impl ChainWalk<'_> {
         let thing = self.thing();
         let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
         let engine = self.engine();
-        // Other advice is about tuning the policy, which can wait for the morning.
+        // Only advice that repairs something goes into a page. Advice on tuning the policy is not urgent.
         let is_stuck = judgement.is_some_and(|judgement| judgement.verdict == Verdict::Unanswered);
         let needs_repair = |obstacle: &&Obstacle| {
             matches!(obstacle.step.link, Link::Agent | Link::Target) || obstacle.reason.starts_with("veto_")
@@ -38,10 +38,10 @@ impl ChainWalk<'_> {
             format!("Find the cause in {engine}")
         };
         Message {
-            title: format!("{thing}{}", self.what_is_wrong()),
+            title: format!("{thing}{}", self.describe_fault()),
             thing: self.distinct(thing),
-            seen: self.what_was_seen(),
-            action: self.what_was_done(judgement),
+            seen: self.describe_observation(),
+            action: self.describe_response(judgement),
             next: self.next_step(&next),
             errors: self.engine_errors(),
             ..Message::default()
@@ -73,7 +73,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// A page starts a moment before the plan that pauses its target is applied.
+    /// Returns whether a plan to pause the target is in flight. A page starts a moment before that plan is
+    /// applied.
     fn is_pausing(&self, judgement: Option<&Judgement>) -> bool {
         let Some(Judgement { verdict, obstacle, .. }) = judgement else { return false };
         self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
@@ -81,7 +82,8 @@ impl ChainWalk<'_> {
             && obstacle.as_ref().is_none_or(|obstacle| obstacle.step.link != Link::Cooldown)
     }
 
-    /// Returns the thing for a list or a closing message. A source alone would not tell its policies apart.
+    /// Adds the policy's name to `thing` if that is only a source, which would not tell its policies apart in
+    /// a list.
     fn distinct(&self, thing: String) -> String {
         let source = self.policy.indicator.selector.source.as_ref();
         if source.is_some_and(|source| capitalize(source.as_str()) == thing) {
@@ -95,6 +97,7 @@ impl ChainWalk<'_> {
         format!("{advice}. `quorate why {}` has the details.", self.policy.name)
     }
 
+    /// Returns the engine's name: the first part of the target's ID, or else the metric's source.
     fn engine(&self) -> String {
         let target = self.target();
         let of_target =
@@ -113,13 +116,14 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Names the policy's target, or else the series that are wrong.
+    /// Names what a page is about: the policy's target, or else the series that have the symptom.
     fn thing(&self) -> String {
         if let Some(target) = self.target() {
             return name_target(Some(self.cycle.state().genesis()), target.as_str());
         }
         let selector = &self.policy.indicator.selector;
         let source = selector.source.as_ref().map(|source| capitalize(source.as_str()));
+        // `dag_id=etl` becomes "dag etl".
         let selected = selector.attributes.iter().map(|(name, value)| {
             format!("{} {value}", words(name.trim_end_matches("_name").trim_end_matches("_id")))
         });
@@ -132,8 +136,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns the words that follow the thing. The name of a policy that only pages usually says what is wrong.
-    fn what_is_wrong(&self) -> String {
+    /// Returns the rest of a page's title after the affected thing, such as " keeps failing".
+    fn describe_fault(&self) -> String {
         let name =
             words(split_instance_name(&self.policy.name).map_or(&self.policy.name, |(template, _)| template));
         let metric = metric_name(&self.policy.indicator);
@@ -153,6 +157,7 @@ impl ChainWalk<'_> {
             Condition::Absence { .. } => format!("\"{metric}\" no longer arrives"),
             Condition::Inactivity { .. } => format!("\"{metric}\" has stopped"),
         };
+        // A policy with an action is named after that action. One without is usually named after the fault.
         if self.policy.action.is_some() || name == metric {
             format!(": {fact}")
         } else {
@@ -160,7 +165,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    fn what_was_seen(&self) -> String {
+    /// Returns a sentence with the measured values, or an empty text if there are none.
+    fn describe_observation(&self) -> String {
         let at = format_time(self.window_end());
         let indicator = &self.policy.indicator;
         if let Some(schedule) = self.policy.calendar_condition() {
@@ -221,7 +227,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    fn what_was_done(&self, judgement: Option<&Judgement>) -> String {
+    /// Describes the policy's last applied plan, and what the loop does about the symptom now.
+    fn describe_response(&self, judgement: Option<&Judgement>) -> String {
         if self.policy.action.is_none() {
             return "quorate has changed nothing. It only reports this.".to_owned();
         }
@@ -235,7 +242,8 @@ impl ChainWalk<'_> {
             .newest_plan()
             .map(|plan| plan.record)
             .filter(|plan| plan.applied && plan.policy == self.policy.name);
-        let done = plan.map_or_else(String::new, |plan| match plan.to {
+        let last_change = plan.map_or_else(String::new, |plan| match plan.to {
+            // A notification or a retry is an event, with no states that are worth showing.
             DesiredState::Told { .. } | DesiredState::Untold {} | DesiredState::Retried { .. } => {
                 format!("quorate last responded at {}. ", format_time(plan.at))
             }
@@ -255,7 +263,7 @@ impl ChainWalk<'_> {
         });
         let reason =
             judgement.and_then(|judgement| Some((judgement.verdict, judgement.obstacle.as_deref()?)));
-        let now = match reason {
+        let current = match reason {
             Some((Verdict::Held, obstacle)) => {
                 format!("quorate holds back on purpose: {}.", plain_reason(obstacle))
             }
@@ -263,10 +271,11 @@ impl ChainWalk<'_> {
             Some((Verdict::Unanswered | Verdict::Exhausted, obstacle)) => {
                 format!("quorate cannot fix this: {}.", plain_reason(obstacle))
             }
-            None if !done.is_empty() => String::new(),
+            // Nothing blocks the policy, so its last change is the whole answer.
+            None if !last_change.is_empty() => String::new(),
             Some(_) | None => "quorate is trying to fix it.".to_owned(),
         };
-        format!("{done}{now}").trim_end().to_owned()
+        format!("{last_change}{current}").trim_end().to_owned()
     }
 
     fn engine_errors(&self) -> Vec<String> {
@@ -310,6 +319,7 @@ fn describe_metric(indicator: &Indicator) -> String {
     format!("{statistic} {}", indicator.selector.name)
 }
 
+/// Formats a value or a range for a page, with fewer decimals.
 fn describe_value(value: Interval) -> String {
     let round = |amount: Quantity| {
         let text = amount.to_string();

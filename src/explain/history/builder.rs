@@ -59,6 +59,7 @@ impl HistoryBuilder<'_> {
         seq: CycleNumber,
         digest: Digest,
     ) -> &mut HistoryEntry {
+        // A proposal's plan has the proposal's label in place of a policy's name.
         let policy = self.policy_of_plan(target, digest).filter(|name| !Proposal::is_label(name));
         let entry = self.add(kind, who, what);
         entry.targets = vec![target.to_string()];
@@ -85,6 +86,7 @@ impl HistoryBuilder<'_> {
     /// Returns why a plan was withdrawn, unless a later plan in the same block has replaced it.
     fn withdrawal_reason(&self, target: &TargetId, seq: CycleNumber) -> Option<String> {
         let genesis = self.state.genesis();
+        // Rules 1 to 3 record no reason, and withdraw a plan only if no agent has answered it.
         if !genesis.rules.derives_modes() {
             return Some(Withdrawal::Unanswered.to_string());
         }
@@ -152,6 +154,7 @@ impl HistoryBuilder<'_> {
         let what = format!("{verb} vetoed for {target}: {}", self.describe_change(target, *from, *to));
         let entry = self.add(HistoryKind::Target, author, &what);
         entry.targets.push(target.to_string());
+        // The author is a policy or a proposal.
         if !Proposal::is_label(author) {
             entry.policies.push(author.clone());
         }
@@ -191,6 +194,7 @@ impl HistoryBuilder<'_> {
 
     fn add_effect(&mut self, target: &TargetId, seq: CycleNumber, plan: Digest, effect: PlanEffect) {
         let policy = self.policy_of_plan(target, plan).and_then(|name| self.state.genesis().policy(&name));
+        // A model has no symptom that could end, so its plans are judged by throughput.
         let is_scaling = policy.is_some_and(Policy::recommends);
         let (verdict, why) = match effect {
             PlanEffect::Better if is_scaling => ("helped", "the added workers raised the throughput"),
@@ -210,6 +214,7 @@ impl HistoryBuilder<'_> {
         entry.outcome = Some(effect.as_str().to_owned());
     }
 
+    /// Adds a logged plan with its reason: a rollback, a proposal, or the finding in `evaluation`.
     fn add_plan(&mut self, certified: &Certified<Plan>, evaluation: Option<&Evaluation>) {
         let plan = certified.document();
         let digest = certified.digest();
@@ -223,15 +228,20 @@ impl HistoryBuilder<'_> {
             .is_some_and(|approvals| approvals.plan_digest() == digest);
         let cause = || {
             let index = genesis.policy_index(&name)?;
+            // Only the cycle that derived the plan has the finding that caused it.
             let finding = evaluation.filter(|evaluation| evaluation.window.cycle == *seq)?.finding(index)?;
             Some(describe_cause(&genesis.policies[index], finding))
         };
         let proposal = self.state.proposals().find(target, plan.policy);
         let (why, outcome, suffix) = if plan.reason == PlanReason::Rollback {
-            let is_hold = proposal
+            // A proposal is rolled back because it made things worse, or else because its time is over.
+            let has_hold_ended = proposal
                 .is_some_and(|proposal| proposal.effect.as_deref() != Some(PlanEffect::Worse.as_str()));
-            let why =
-                if is_hold { "the proposal's hold has ended" } else { "the previous plan did not help" };
+            let why = if has_hold_ended {
+                "the proposal's hold has ended"
+            } else {
+                "the previous plan did not help"
+            };
             (Some(why.to_owned()), Some("rollback"), " (a rollback)")
         } else if let Some(proposal) = proposal {
             (Some(quote_reason(&proposal.change.reason)), None, "")
@@ -256,6 +266,7 @@ impl HistoryBuilder<'_> {
                 format!("had nothing to do for plan {seq} of {target}"),
                 Some("the target was already in that state"),
             ),
+            // The agent changed nothing, so something else had already undone the plan.
             ReceiptOutcome::Reverted {} if before == after => {
                 let what = format!("found {target} at {after}, so plan {seq} is no longer in effect");
                 let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, target, *seq, *plan);
@@ -279,7 +290,7 @@ impl HistoryBuilder<'_> {
         let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, target, *seq, *plan);
         entry.why = why.map(str::to_owned);
         entry.outcome = Some(outcome.as_str().to_owned());
-        // A refusal need not have read the target.
+        // An agent can refuse a plan without reading the target, so those states may not be real.
         if !matches!(outcome, ReceiptOutcome::Refused { .. }) {
             entry.states = Some((*before, *after));
         }
@@ -291,6 +302,7 @@ impl HistoryBuilder<'_> {
         let who = format!("{} ({})", operator.name, operator.owner);
         let scope = self.state.operators().scope_of(operator.key.id());
         let selected = |selection: &TargetSelection| match selection {
+            // For an operator with a scope, "all" means only the targets in that scope.
             TargetSelection::All(_) if scope.targets.is_some() => {
                 let targets =
                     self.state.genesis().present_targets().filter(|(_, target)| scope.covers(&target.id));
@@ -344,6 +356,8 @@ impl HistoryBuilder<'_> {
         }
     }
 
+    /// Adds an operator's signature for a policy change. The change's digest is known only while it is
+    /// pending.
     fn add_policy_signature(&mut self, who: &str, request: &VerifiedOperatorRequest) {
         let mut pending = self.state.operator_state().policies().pending_signatures();
         let digest = pending
@@ -359,6 +373,7 @@ impl HistoryBuilder<'_> {
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of update")]
     fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {
         let entry = match update {
+            // An observation is not a change of the target.
             TargetUpdate::Observed(_) => return,
             TargetUpdate::ChangedByHand { from, to } => {
                 let what = format!("changed {target}: {}", self.describe_change(target, *from, *to));
@@ -443,6 +458,7 @@ impl HistoryBuilder<'_> {
 
     /// Adds a batch of members. `before` is the configuration that it replaced.
     pub(crate) fn add_member_change(&mut self, change: &PolicyChange, before: &Genesis) {
+        // A changed target that existed before has been retired. Any other is new.
         let (retired, added): (Vec<_>, Vec<_>) =
             change.targets.iter().partition(|id| before.target(id).is_some());
         let parts =
@@ -465,7 +481,7 @@ impl HistoryBuilder<'_> {
         diff: Option<String>,
     ) {
         let after = self.state.genesis();
-        let signed = match completing {
+        let signed_digest = match completing {
             // Only a block's last change has a diff, and only that change leads to `after`.
             Some(OperatorAction::ChangePolicies { targets, sources, times, .. }) if diff.is_some() => {
                 let targets = targets.as_ref().map(|change| &change.targets);
@@ -475,8 +491,8 @@ impl HistoryBuilder<'_> {
         };
         let in_force =
             after.governance.digest_with(quorate_documents::genesis::policies_digest(&change.after));
-        let signed_as =
-            signed.map_or_else(String::new, |digest| format!("signed as {:.12}, ", digest.to_string()));
+        let signed_as = signed_digest
+            .map_or_else(String::new, |digest| format!("signed as {:.12}, ", digest.to_string()));
         let what = format!("changed the policies ({signed_as}in force as {:.12})", in_force.to_string());
         let who = Vec::from_iter(change.signed_by.keys().map(String::as_str)).join(", ");
         let differing = |these: &[Policy], those: &[Policy]| {
@@ -490,6 +506,8 @@ impl HistoryBuilder<'_> {
         let new_or_changed = differing(&change.after, &change.before);
         let entry = self.add(HistoryKind::PolicyChange, &who, &what);
         entry.policies = old_or_changed.union(&new_or_changed).cloned().collect();
+        // The entry lists every target that a changed policy acted on before, or acts on now. `ran` has the
+        // earlier instances, which are named `template@target`.
         let is_changed =
             |policy: &&Policy| entry.policies.iter().any(|name| policy.name.split('@').next() == Some(name));
         let acted_on = change
@@ -500,7 +518,7 @@ impl HistoryBuilder<'_> {
             .filter_map(|policy| Some(&policy.action.as_ref()?.target));
         entry.targets =
             BTreeSet::from_iter(acted_on.chain(&change.targets)).iter().map(ToString::to_string).collect();
-        entry.digest = signed;
+        entry.digest = signed_digest;
         entry.in_force = Some(in_force);
         entry.diff = diff;
     }
@@ -511,6 +529,7 @@ fn quote_reason(reason: &str) -> String {
     format!("reason given: {reason:?}")
 }
 
+/// Describes a finding with the series that it is about. An expression or a calendar has no single series.
 fn describe_cause(policy: &Policy, finding: &Finding) -> String {
     let symptom = describe_symptom(policy, finding);
     if finding.symptom == Symptom::Expression || policy.calendar_condition().is_some() {

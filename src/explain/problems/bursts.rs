@@ -41,6 +41,7 @@ impl PossibleBursts {
         let genesis = cycle.state().genesis();
         for (series, _, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
             for policy in recorder.policies_undecided_by(cycle, series, catalog) {
+                // Keep a page that is still needed, and never reopen a cancelled one for the same burst.
                 if self.by_policy.get(policy).is_some_and(|known| known.fault.is_some() || known.at >= *at) {
                     continue;
                 }
@@ -54,11 +55,14 @@ impl PossibleBursts {
         }
         self.by_policy.retain(|policy, burst| {
             let Some(index) = genesis.policy_index(policy) else { return false };
+            // The policy has found its symptom after all, or would not respond to it anyway.
             if cycle.symptom_start(index).is_some() || recorder.would_ignore_symptom(cycle, index) {
                 burst.fault = None;
             } else if cycle.pending_symptom(index).is_some() && review.now < burst.pages_from {
+                // The symptom may still be proven, so the page is postponed.
                 burst.pages_from = review.now.plus(review.parameters.longest_hold);
             }
+            // A burst has no recovery, so its page ends after a fixed time.
             review.now < burst.pages_from.plus(review.page_after)
         });
     }

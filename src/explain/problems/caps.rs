@@ -19,12 +19,14 @@ pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fau
     let mut causes = BTreeMap::new();
     for fault in tracker.paging_symptoms() {
         let Some((template, _)) = split_instance_name(fault.problem.subject.name()) else { continue };
+        // A symptom with a cause has joined the cap's page earlier, and stays in it after the cap is left.
         if caps.contains_key(template) || !fault.causes.is_empty() {
             let left_over = "it is below its cap again, but some of the targets still need a person";
             causes.insert(template.to_owned(), left_over.to_owned());
             fault.causes = vec![ProblemKind::PauseCap.about(Subject::Policy(template.to_owned()))];
         }
     }
+    // A cap that is still reached overwrites the text above.
     causes.extend(caps);
     let fault = |(template, cause)| Fault::new(ProblemKind::PauseCap, Subject::Policy(template), cause);
     causes.into_iter().map(fault).collect()
@@ -47,15 +49,16 @@ fn reached_caps<'a>(
     state: &ReplicatedState,
     paging: impl Iterator<Item = &'a str>,
 ) -> BTreeMap<String, String> {
-    let mut counts = BTreeMap::<String, usize>::new();
+    let mut paging_counts = BTreeMap::<String, usize>::new();
     for (template, target) in paging.filter_map(split_instance_name) {
         if let Some(target) = TargetId::new(target).ok().and_then(|id| state.genesis().target(&id)) {
-            *counts.entry(target.halt_name(template)).or_default() += 1;
+            *paging_counts.entry(target.halt_name(template)).or_default() += 1;
         }
     }
     let mut caps = BTreeMap::new();
     for (name, quota) in state.pause_quotas() {
-        let affected = quota.held.max(counts.get(&name).copied().unwrap_or(0));
+        let affected = quota.held.max(paging_counts.get(&name).copied().unwrap_or(0));
+        // A cap that allows every target to be paused holds nothing back.
         if affected >= quota.cap && quota.cap < quota.targets {
             let cause = format!(
                 "{affected} of {} targets are paused or have the symptom, so look for a common cause",

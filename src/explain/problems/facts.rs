@@ -23,6 +23,7 @@ pub struct WindowFacts {
 }
 
 impl WindowFacts {
+    /// Returns the faults for windows that close too late, and for windows that have long been empty.
     pub fn faults(self, parameters: &Parameters) -> impl Iterator<Item = Fault> + use<> {
         let stalled = (self.lag > progress_limit(parameters)).then(|| {
             Fault::new(ProblemKind::Stalled, Subject::Cluster, "windows close too late, or not at all")
@@ -76,6 +77,7 @@ impl TargetFacts<'_> {
                     .caused_by(unserved()),
             );
         }
+        // A contested target gets no plans at all, so its backoff would add nothing.
         if let Some(times) = self.undone_plans {
             faults.push(fault(
                 ProblemKind::Contested,

@@ -46,12 +46,13 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn key(&self) -> String {
-        key_of(&self.cause)
+        incident_key(&self.cause)
     }
 }
 
-/// A policy's symptom, the lack of an answer and the lack of data are one incident.
-fn key_of(problem: &Problem) -> String {
+/// Returns the key of the incident that a problem belongs to. A policy's symptom, the lack of an answer and
+/// the lack of data are one incident.
+fn incident_key(problem: &Problem) -> String {
     match (problem.kind, problem.subject.name()) {
         (ProblemKind::Symptom | ProblemKind::Unanswered | ProblemKind::PolicyBlind, name) => {
             format!("policy/{name}")
@@ -72,25 +73,26 @@ pub(super) fn pages(
     let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
     let mut paging = Vec::from_iter(tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()));
     // The page of each incident, and when each page was opened.
-    let mut of_incident = BTreeMap::new();
+    let mut page_by_incident = BTreeMap::new();
     let mut opened = BTreeMap::new();
     let new = paging.iter().filter(|(_, entry)| entry.page.is_none());
-    let worsened = BTreeSet::from_iter(new.map(|(_, entry)| key_of(&entry.fault.problem)));
+    let incidents_with_new_faults =
+        BTreeSet::from_iter(new.map(|(_, entry)| incident_key(&entry.fault.problem)));
     // First, keep each fault in its page, or release it if that page's cause has gone.
     for (_, entry) in &mut paging {
         let Some(page) = &mut entry.page else { continue };
-        let is_explained =
-            page.key() == key_of(&entry.fault.problem) || listed.contains_key(&page.cause.key());
-        page.absent_since = if is_explained { None } else { page.absent_since.or(Some(now)) };
-        // A new problem cannot be the consequence of a cause that has gone.
-        let has_worsened = worsened.contains(&key_of(&entry.fault.problem));
+        let has_cause =
+            page.key() == incident_key(&entry.fault.problem) || listed.contains_key(&page.cause.key());
+        page.absent_since = if has_cause { None } else { page.absent_since.or(Some(now)) };
+        // A new fault in this incident cannot be a consequence of a cause that has gone.
+        let has_worsened = incidents_with_new_faults.contains(&incident_key(&entry.fault.problem));
         let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
         if page.absent_since.is_some_and(|since| has_worsened || has_outlasted(since)) {
             tracker.endings.insert(page.key(), Ending::Moved);
             entry.page = None;
         } else {
             opened.insert(page.key(), page.opened);
-            of_incident.insert(key_of(&entry.fault.problem), page.clone());
+            page_by_incident.insert(incident_key(&entry.fault.problem), page.clone());
         }
     }
     let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
@@ -98,13 +100,14 @@ pub(super) fn pages(
     for (key, entry) in paging {
         if entry.page.is_none() {
             let own = &entry.fault.problem;
-            let page = of_incident.entry(key_of(own)).or_insert_with(|| {
+            let page = page_by_incident.entry(incident_key(own)).or_insert_with(|| {
                 let root = if listed.contains_key(key) { root_cause(key, &listed) } else { None };
+                // An older page may have been acknowledged, and would hide the new fault.
                 let is_recent = |cause: &&Problem| {
-                    opened.get(&key_of(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME)
+                    opened.get(&incident_key(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME)
                 };
                 let cause = root.map(|root| listed[root]).filter(is_recent).unwrap_or(own);
-                let opened = opened.get(&key_of(cause)).copied().unwrap_or(now);
+                let opened = opened.get(&incident_key(cause)).copied().unwrap_or(now);
                 Membership { cause: cause.clone(), opened, absent_since: None }
             });
             entry.page = Some(page.clone());
@@ -117,6 +120,7 @@ pub(super) fn pages(
     }
     let mut pages = Vec::new();
     for (key, members) in members {
+        // The members share one cause. Its current version is preferred to the stored one.
         let (_, membership) = members[0];
         let cause = listed.get(&membership.cause.key()).copied().unwrap_or(&membership.cause);
         let members = Vec::from_iter(members.into_iter().map(|(entry, _)| entry));
@@ -125,25 +129,28 @@ pub(super) fn pages(
     pages
 }
 
+/// Builds the page about `cause`. Its message describes one member, and lists the others as related.
 fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
-    let words = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
+    let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
     let is_confirmed = members.iter().any(|entry| !entry.is_restored);
-    // A page that is sent must not repeat what only a backup has shown.
+    // Once a member is confirmed, the message omits those that only a restored backup shows.
     let described = Vec::from_iter(members.iter().filter(|entry| !is_confirmed || !entry.is_restored));
-    let own = described.iter().position(|entry| key_of(&entry.fault.problem) == key);
+    let cause_position = described.iter().position(|entry| incident_key(&entry.fault.problem) == key);
     // The message is that of the cause itself, or else of the only member.
-    let lead = if described.len() == 1 { Some(0) } else { own };
-    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| words(described[lead]));
-    if own.is_none() && lead.is_some() {
+    let lead = if described.len() == 1 { Some(0) } else { cause_position };
+    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| message_of(described[lead]));
+    // The message describes a consequence, so the cause must be named separately.
+    if cause_position.is_none() && lead.is_some() {
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
     }
     let others = described.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
     let others = others.filter(|(_, entry)| !entry.health.is_recovering());
-    for title in others.take(MAX_RELATED).map(|(_, entry)| words(entry).title) {
+    for title in others.take(MAX_RELATED).map(|(_, entry)| message_of(entry).title) {
         if title != message.title {
             message.related.push(title);
         }
     }
+    // Each member also gets the cause's names, so that a route or a silence for the cause covers it.
     let cause_labels = labels(&cause.subject, genesis);
     let subjects = members.iter().map(|entry| {
         let mut subject = labels(&entry.fault.problem.subject, genesis);
@@ -174,7 +181,7 @@ pub(super) fn warnings<'a>(
     let is_warning = |problem: &&Problem| {
         problem.severity == Severity::Warning
             && problem.caused_by.is_none()
-            && !paged.contains(&key_of(problem))
+            && !paged.contains(&incident_key(problem))
     };
     let warning = |problem: &Problem| Incident {
         key: format!("warning/{}/{}", problem.kind.as_str(), problem.subject.name()),
@@ -211,6 +218,7 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
         Subject::Replica(name) => labels.names.extend([name.clone(), "quorate".to_owned()]),
         Subject::Source(name) | Subject::Target(name) => labels.names.push(name.clone()),
         Subject::Policy(name) => {
+            // A policy can also be addressed by its template's name, and by its source.
             let policy = genesis.and_then(|genesis| genesis.policy(name));
             labels.names.push(name.clone());
             labels.names.extend(split_instance_name(name).map(|(template, _)| template.to_owned()));
@@ -222,6 +230,7 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
     labels
 }
 
+/// Returns the target that a subject is, acts on, or is an instance for.
 fn target_of(subject: &Subject, genesis: Option<&Genesis>) -> Option<TargetId> {
     match subject {
         Subject::Target(name) => TargetId::new(name).ok(),
@@ -251,6 +260,7 @@ pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Endi
             if genesis.policy(name).is_some() {
                 return None;
             }
+            // A template is not among the policies. It exists as long as it has an instance.
             let is_instance = |policy: &Policy| {
                 split_instance_name(&policy.name).is_some_and(|(template, _)| template == name)
             };

@@ -80,8 +80,11 @@ struct ArrivalBounds {
 }
 
 impl JobBalance {
-    /// Returns the balance after the window `now`.
+    /// Returns the balance after the window `now`. It tracks how many jobs can finish without an arrival, and
+    /// how many can start without a completion. A negative number proves that the missing counter should have
+    /// risen.
     fn after(before: Option<Self>, now: JobCounts) -> Self {
+        // Policies can be reviewed several times in one window, which must count only once.
         if let Some(before) = before
             && before.newest.window == now.window
         {
@@ -96,7 +99,7 @@ impl JobBalance {
             Some(before) if before.without_arrivals.is_some() => before.missing_for.saturating_add(1),
             Some(_) | None => 0,
         };
-        // The count starts again while the gauge may still lag, and after a long idle period.
+        // The bounds are reset while the backlog's gauge may still lag, and after a long idle period.
         let keeps_bounds = idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS;
         let without_arrivals = match before.and_then(|before| before.without_arrivals) {
             _ if now.arrived.is_some() => None,
@@ -104,12 +107,14 @@ impl JobBalance {
                 lowest_backlog: bounds.lowest_backlog.min(now.waiting),
                 completions_left: bounds.completions_left.minus(now.completed.unwrap_or(Quantity::ZERO)),
             }),
+            // Without arrivals, only the jobs that wait or run now can still complete.
             Some(_) | None => Some(ArrivalBounds {
                 lowest_backlog: now.waiting,
                 completions_left: now.waiting.plus(now.slots),
             }),
         };
 
+        // A deficit that has stopped growing was a one-off, such as a purge, so the count starts again.
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_completions = if now.completed.is_some() {
             None
@@ -122,12 +127,12 @@ impl JobBalance {
         } else {
             Some(now.slots)
         };
-        let is_unchanged = |before: &Self| {
+        let has_steady_deficit = |before: &Self| {
             before
                 .without_completions
                 .is_some_and(|free| free < Quantity::ZERO && Some(free) <= without_completions)
         };
-        let unchanged_for = before.filter(is_unchanged).map_or(0, |before| before.unchanged_for + 1);
+        let unchanged_for = before.filter(has_steady_deficit).map_or(0, |before| before.unchanged_for + 1);
         Self { newest: now, without_arrivals, without_completions, unchanged_for, idle_for, missing_for }
     }
 }
@@ -193,6 +198,7 @@ impl InputActivity {
             };
             let has_capacity = self.sources.len() < MAX_SOURCES;
             match self.sources.get_mut(source) {
+                // The count has changed, so the source has exported. After a pause, that starts a new run.
                 Some(run) if run.accepted != accepted => {
                     let started = if run.is_paused { now.elapsed } else { run.started };
                     let has_run_long = time_between(started, now.elapsed) >= durations.steady_after;
@@ -208,6 +214,7 @@ impl InputActivity {
         for run in self.sources.values_mut() {
             run.is_paused = time_between(run.last.elapsed, now.elapsed) > durations.longest_pause;
         }
+        // By then, every live source has exported at least once.
         self.is_complete = durations.observed > durations.longest_pause;
     }
 
@@ -276,11 +283,13 @@ impl InputActivity {
         self.with_repeated_gaps.contains(policy)
     }
 
+    /// Returns whether the sources of an input still send.
     pub(crate) fn source_state(&self, input: &Indicator, catalog: Option<&Catalog>) -> SourceState {
         let runs = Vec::from_iter(self.sources_of(input, catalog).into_iter().map(|(_, run)| run));
         match runs.iter().map(|run| run.last.wall).max() {
             None if self.is_complete => SourceState::Absent,
             None => SourceState::Unknown,
+            // Silence is a loss only if all sources are silent, and one of them used to export periodically.
             Some(last) if runs.iter().all(|run| run.is_paused) && runs.iter().any(|run| run.is_steady) => {
                 SourceState::SilentSince(last)
             }

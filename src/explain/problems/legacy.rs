@@ -7,12 +7,14 @@ use quorate_paging::{Health, Input};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
 impl PagingMemory {
-    /// `read` returns the text of a file in the data directory, which is empty if there is no such file.
+    /// Rebuilds the memory from the files of release 0.3.0. `read` returns the text of a file in the data
+    /// directory, which is empty if there is no such file.
     #[must_use]
     pub fn from_name_lists(read: impl Fn(&str) -> String, now: UnixMillis) -> Self {
         let mut memory = Self::default();
         memory.steady_sources =
             read("steady-sources").lines().filter_map(|name| SourceId::new(name).ok()).collect();
+        // The listed pages were open, so they page again without a delay.
         let bad = Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) };
         for (file, kind, cause) in [
             (
@@ -24,7 +26,9 @@ impl PagingMemory {
         ] {
             for policy in read(file).lines() {
                 let fault = Fault::new(kind, Subject::Policy(policy.to_owned()), cause);
-                memory.faults.observe(&fault.problem.key(), Observation::of(bad, fault), true, now);
+                let is_fresh = true;
+                memory.faults.observe(&fault.problem.key(), Observation::of(bad, fault), is_fresh, now);
+                // A symptom's page follows the state of its readings, so that must be restored too.
                 if kind == ProblemKind::Symptom {
                     memory.readings.insert(policy.to_owned(), Health::Healthy.after(bad, now));
                 }

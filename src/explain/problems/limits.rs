@@ -6,7 +6,8 @@ use super::{Fault, ProblemKind, Subject};
 use quorate_documents::policy::TargetKind;
 use quorate_knowledge::fold::ReplicatedState;
 
-/// Iterates over the targets that still have a plan's size, from which no policy may move them (PLAN-5).
+/// Iterates over the targets that a plan has left outside their current limits. No policy may move them
+/// (PLAN-5).
 pub(super) fn stranded_targets(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
     state.genesis().present_targets().filter_map(|(index, target)| {
         let (TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) = target.kind else {
@@ -14,6 +15,7 @@ pub(super) fn stranded_targets(state: &ReplicatedState) -> impl Iterator<Item = 
         };
         let current = state.target(index)?.state;
         let is_inside = (min..=max).contains(&current.numeric_value()?);
+        // A size that differs from the newest plan's was set by a person, which is no fault.
         if is_inside || state.newest_plan(&target.id)?.document().desired != current {
             return None;
         }

@@ -36,12 +36,14 @@ impl Progress {
         now: Moment,
     ) -> Vec<Fault> {
         let has_wrong_clock = faults.iter().any(|fault| fault.problem.kind == ProblemKind::WrongClock);
+        // A wrong clock, or a replica that signs nothing, explains a stall.
         let own_causes = faults.iter().map(|fault| fault.problem.key());
         let own_causes =
             own_causes.filter(|key| matches!(key.kind, ProblemKind::WrongClock | ProblemKind::NotSigning));
         let stall = self.stall(state, now).map(|stall| stall.caused_by(own_causes));
-        // The first fault with a key has the start time.
+        // The stall goes first: only the first fault with a key keeps its start time when they are merged.
         faults.splice(..0, stall);
+        // If this replica's own clock is wrong, the difference does not show that the agreed time is.
         if !has_wrong_clock
             && let Some(agreed) = state.now()
             && agreed.since(now.wall) > MAX_TIME_AHEAD
@@ -49,7 +51,7 @@ impl Progress {
             let cause = format!("it never goes back, so the loop resumes at {}", format_date(agreed));
             faults.push(Fault::new(ProblemKind::TimeAhead, Subject::Cluster, cause));
         }
-        // Windows have only the series that are selected, and a counter without events may have none.
+        // Empty windows are no fault while a source sends: its series may be unselected, or idle counters.
         if inputs.has_sending_source() {
             faults.retain(|fault| fault.problem.kind != ProblemKind::NoTelemetry);
         }
@@ -59,9 +61,11 @@ impl Progress {
         faults
     }
 
+    /// Returns a fault if no window has closed with a quorum, or no head has been certified, for too long.
     fn stall(&self, state: &ReplicatedState, now: Moment) -> Option<Fault> {
         let parameters = &state.genesis().parameters;
         let limit = progress_limit(parameters);
+        // A cluster without targets signs no heads.
         let needs_heads = state.genesis().present_targets().next().is_some();
         let (last, cause) = if time_between(self.last_window.elapsed, now.elapsed) > limit {
             (self.last_window, "too few replicas report their telemetry")
@@ -76,6 +80,8 @@ impl Progress {
     }
 }
 
+/// Iterates over the faults that the replicated state shows by itself: halted templates, pauses of unknown
+/// origin, faults of patterns, and targets outside their limits.
 pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
     let halts = state.halted_templates().iter().map(|(name, halt)| {
         let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };

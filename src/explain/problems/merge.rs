@@ -32,6 +32,7 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
     let mut shared: BTreeMap<ProblemKey, Vec<Version<'_>>> = BTreeMap::new();
     let mut merged = Vec::new();
     for (replica, problems) in lists {
+        // Only a replica itself can observe these problems, so they need no confirmation.
         let is_own =
             |problem: &&Problem| problem.kind.is_local() && matches!(problem.subject, Subject::Replica(_));
         let own = BTreeMap::from_iter(problems.iter().filter(is_own).map(|problem| (problem.kind, problem)));
@@ -40,6 +41,7 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
                 .map(|problem| MergedProblem { problem: about_itself(replica, problem), reported_by: 1 }),
         );
         let others = problems.iter().filter(|problem| !is_own(problem));
+        // The map removes duplicates, so that one replica cannot confirm its own claim.
         for (key, problem) in BTreeMap::from_iter(others.map(|problem| (problem.key(), problem))) {
             shared.entry(key).or_default().push((replica, problem));
         }
@@ -49,6 +51,7 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
         if versions.len() >= needed {
             merged.push(MergedProblem { problem: combine(versions, needed), reported_by: versions.len() });
         } else {
+            // An unconfirmed claim is listed only if it would lower the service level.
             for (replica, problem) in
                 versions.iter().filter(|(_, problem)| problem.level() > ServiceLevel::Full)
             {
@@ -82,6 +85,7 @@ fn unconfirmed_claims(replica: &str, claims: &[&Problem], merged: &[MergedProble
 /// Rebuilds a replica's claim about itself, so that it cannot read as a statement about anything else.
 fn about_itself(replica: &str, claim: &Problem) -> Problem {
     let mut problem = Problem::new(claim.kind, Subject::Replica(replica.to_owned()), &claim.cause);
+    // A single replica can cause a page only with a kind that pages at once anyway.
     if claim.severity == Severity::Page && claim.kind.paging() == Paging::AtOnce {
         problem.severity = Severity::Page;
     }
@@ -98,7 +102,9 @@ fn combine(versions: &[Version<'_>], needed: usize) -> Problem {
     problem.severity = severities[needed - 1];
     let mut times = Vec::from_iter(versions.iter().filter_map(|(_, version)| version.since_ms));
     times.sort_unstable();
+    // The median limits the effect of a wrong time.
     problem.since_ms = times.get(times.len() / 2).copied();
+    // Without agreement, these three fields keep the defaults of the kind.
     if let Ok(caused_by) = agreed(versions, needed, |version| &version.caused_by) {
         problem.caused_by.clone_from(caused_by);
     }

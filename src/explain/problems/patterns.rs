@@ -41,6 +41,7 @@ pub(super) fn pattern_faults(state: &ReplicatedState) -> Vec<Fault> {
             continue;
         };
         if let Some(error) = &list.error {
+            // Without any listed object, nothing is protected. Otherwise only new objects are missed.
             let unusable = if list.is_empty() {
                 fault(ProblemKind::Unprotected, error)
                     .next("check the permissions of the agent's login, or remove the pattern")
@@ -78,6 +79,7 @@ pub(super) fn find_missing_targets(
 ) -> MissingTargets {
     let genesis = state.genesis();
     let mut missing = MissingTargets::new();
+    // Rules without patterns do not report this, and without a template no target can be missing.
     if !genesis.rules.has_patterns() || genesis.templates().is_empty() {
         return missing;
     }
@@ -114,33 +116,35 @@ fn is_accounted_for(id: &TargetId, state: &ReplicatedState) -> bool {
 /// Returns the name of the target for which a template's selector would match this series. `glob` is the template's
 /// `for_each`.
 fn implied_target(selector: &Selector, key: &SeriesKey, glob: &str) -> Option<TargetId> {
-    let mut values = BTreeMap::new();
-    match_text(&selector.name, &key.name, &mut values)?;
+    let mut placeholders = BTreeMap::new();
+    match_text(&selector.name, &key.name, &mut placeholders)?;
     if selector.source.as_ref().is_some_and(|source| *source != key.source) {
         return None;
     }
     for (name, wanted) in &selector.attributes {
         let found = key.attributes.get(name).or_else(|| key.resource.get(name))?;
         if let (AttributeValue::Text(wanted), AttributeValue::Text(found)) = (wanted, found) {
-            match_text(wanted, found, &mut values)?;
+            match_text(wanted, found, &mut placeholders)?;
         } else if !found.has_same_text(wanted) {
             return None;
         }
     }
-    if let Some(id) = values.remove("id") {
+    // `{target.id}` is the whole ID. Other placeholders are parts that follow the glob's fixed prefix.
+    if let Some(id) = placeholders.remove("id") {
         return TargetId::new(id).ok();
     }
-    let namespace = values.remove("namespace");
-    let name = values.into_values().next()?;
-    let fixed = glob.split('*').next()?;
-    match (namespace, fixed.rsplit_once('/')) {
+    let namespace = placeholders.remove("namespace");
+    let name = placeholders.into_values().next()?;
+    let fixed_prefix = glob.split('*').next()?;
+    match (namespace, fixed_prefix.rsplit_once('/')) {
         (Some(namespace), _) => Some(object_target_id(base_of(glob), &[namespace, name])),
         (None, Some((base, _))) => Some(object_target_id(base, &[name])),
         (None, None) => TargetId::new(name).ok(),
     }
 }
 
-/// Matches a text that has at most one placeholder, and records the placeholder's value.
+/// Matches a text that has at most one placeholder, and records the placeholder's value. Returns `None` on a
+/// mismatch.
 fn match_text<'a>(template: &'a str, text: &str, values: &mut BTreeMap<&'a str, String>) -> Option<()> {
     let Some((before, rest)) = template.split_once("{target.") else {
         return (template == text).then_some(());
@@ -150,7 +154,7 @@ fn match_text<'a>(template: &'a str, text: &str, values: &mut BTreeMap<&'a str, 
     Some(())
 }
 
-/// Drops the faults of members that their engine no longer has, and delays those that such a member has first.
+/// Drops the faults of members that their engine no longer has, and delays the fault of an unreadable member.
 pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &ReplicatedState) {
     if state.genesis().patterns().is_empty() {
         return;
@@ -159,17 +163,21 @@ pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &Replicated
     faults.retain_mut(|fault| {
         let Some(member) = member_of(&fault.problem, state.genesis()) else { return true };
         if fault.problem.kind == ProblemKind::TargetUnreadable {
+            // A deleted object is unreadable until the next list shows that it is gone.
             fault.shown_after = LIST_DELAY;
             let list = member.pattern().and_then(|pattern| state.inventory().best_list(pattern, now));
+            // An empty list retires no member, but it shows that the engine has none of them.
             if list.is_some_and(|list| list.is_live(now) && list.is_empty()) {
                 return false;
             }
         }
+        // A stop outlasts its member, so it stays listed.
         fault.problem.kind == ProblemKind::Stopped
             || state.inventory().is_missing_now(member, now) != Some(true)
     });
 }
 
+/// Returns the member of a pattern that a problem is about, directly or through a policy's instance.
 fn member_of<'a>(problem: &Problem, genesis: &'a Genesis) -> Option<&'a Target> {
     let name = match &problem.subject {
         Subject::Target(name) => name,

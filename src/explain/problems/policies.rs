@@ -30,20 +30,22 @@ impl Review<'_> {
         self.uptime > self.parameters.longest_hold.times(2)
     }
 
-    /// Returns the input for a reading that is good. One sample is carried for `longest_hold`, and cannot end a page.
+    /// Returns the input for a good reading, with how long it must stay good to count as a recovery.
     fn good(self, policy: &PolicyReview<'_>) -> Input {
         let Parameters { longest_hold, window, .. } = *self.parameters;
+        // A new process may not have received every sender's export yet.
         if self.uptime <= longest_hold {
             NO_NEWS
         } else if policy.has_carried_value() {
+            // One sample is carried for `longest_hold`, and must not end a page by itself.
             Input::Good { lasts: longest_hold.plus(window) }
         } else {
             Input::Good { lasts: longest_export_interval(longest_hold).min(self.page_after) }
         }
     }
 
-    /// Returns whether the readings show the symptom, which `Paging` stands for. Unlike the detector's, this state
-    /// outlasts gaps.
+    /// Returns the next state of a policy's readings, in which `Paging` means that they show the symptom.
+    /// Unlike the detector's state, it outlasts gaps.
     pub(super) fn readings_after(self, before: Health, evidence: Evidence) -> Health {
         let input = match evidence {
             Evidence::Found { age } => Input::Bad { age, page_after: Some(Millis::ZERO) },
@@ -55,6 +57,8 @@ impl Review<'_> {
                     page_after: Some(hold.plus(self.parameters.longest_hold).plus(margin)),
                 }
             }
+            // A value between the two thresholds does not end a symptom, and neither does a short idle
+            // period.
             Evidence::Between { .. } if before.is_paging() => NO_NEWS,
             Evidence::Idle { age } if age < self.page_after => NO_NEWS,
             Evidence::Unknown => NO_NEWS,
@@ -92,6 +96,7 @@ impl Review<'_> {
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         match policy.pause() {
             _ if !policy.would_page() => Observation::gone(Ending::Removed),
+            // A person has stopped the target, or has paused it and no symptom remains, so no page is needed.
             Pause::ByPerson { has_taken_over } if has_taken_over || !is_shown => {
                 Observation::gone(Ending::Paused)
             }
@@ -105,7 +110,8 @@ impl Review<'_> {
         }
     }
 
-    /// Judges whether the loop can do nothing more about a symptom.
+    /// Judges whether the loop can do nothing more about a symptom. `readings` is the state of the symptom,
+    /// `before` is the previous result, and `was_blind` is whether the policy lacked data until now.
     pub(super) fn answer(
         self,
         policy: &PolicyReview<'_>,
@@ -113,36 +119,41 @@ impl Review<'_> {
         before: Health,
         was_blind: bool,
     ) -> Observation {
+        // Shadow mode or an operator's stop ends the fault, although the symptom may last.
         if before != Health::Healthy
             && let Some(ending) = policy.release()
         {
             return Observation::gone(ending);
         }
         let verdict = policy.verdict();
-        // The delay counts from the start of the symptom, but a new obstacle gets a moment to clear. One that
-        // missing data has hidden may not be new.
+        // A young symptom gets the full delay. For an older one, a new obstacle gets a moment to clear. A
+        // spent limit gets none, and neither does an obstacle that missing data may have hidden.
         let page_after = Some(match verdict {
             _ if self.age(readings) < self.page_after => self.page_after,
             Some(Verdict::Exhausted) => Millis::ZERO,
             Some(Verdict::Unanswered) if was_blind => Millis::ZERO,
             Some(_) | None => SETTLING_TIME.min(self.page_after),
         });
-        let bad = || {
+        let unanswered = || {
             let fault = policy.fault(ProblemKind::Unanswered).since(readings.since());
             Observation::of(Input::Bad { age: Millis::ZERO, page_after }, fault)
         };
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         match verdict {
-            Some(Verdict::Unanswered | Verdict::Exhausted) => bad(),
-            Some(Verdict::Uncertified) => bad().shown_after(super::progress_limit(self.parameters)),
-            Some(Verdict::Pending) if is_shown => bad(),
-            Some(Verdict::InProgress) if before.is_paging() => bad(),
+            Some(Verdict::Unanswered | Verdict::Exhausted) => unanswered(),
+            // Every plan is uncertified for a moment.
+            Some(Verdict::Uncertified) => unanswered().shown_after(super::progress_limit(self.parameters)),
+            // The readings show the symptom, but gaps keep the detector from reporting it.
+            Some(Verdict::Pending) if is_shown => unanswered(),
+            // Another attempt does not end an open page. Only the end of the symptom does.
+            Some(Verdict::InProgress) if before.is_paging() => unanswered(),
             Some(Verdict::InProgress) => Input::Good { lasts: Millis::ZERO }.into(),
             // A hold starts no page, but is no recovery either.
             Some(Verdict::Held) if before.is_paging() => {
                 Input::Bad { age: Millis::ZERO, page_after: None }.into()
             }
             Some(Verdict::Held) => self.recovered(policy).into(),
+            // Losing the data of an unanswered symptom must not keep it from paging.
             Some(Verdict::Blind { would_act: true }) if before != Health::Healthy && self.is_warm() => {
                 Input::Unknown { page_after }.into()
             }
@@ -160,12 +171,14 @@ impl Review<'_> {
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
         else {
             let good = self.good(policy);
+            // The data is back. An open page needs a lasting recovery, and a warning only a brief one.
             return Observation::from(if before.is_paging() || good == NO_NEWS {
                 good
             } else {
                 Input::Good { lasts: brief }
             });
         };
+        // The fault is listed only after a gap that is longer than normal for this series.
         let usual_gap = if judgement.has_rare_samples {
             self.page_after
         } else if judgement.may_be_warming_up {
@@ -176,6 +189,7 @@ impl Review<'_> {
         let kind =
             if judgement.verdict == Verdict::NoData { ProblemKind::NoData } else { ProblemKind::PolicyBlind };
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
+            // A new process starts no page, because it may only lack the samples of its first minutes.
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
         } else if before.is_paging()
@@ -190,7 +204,8 @@ impl Review<'_> {
         Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
     }
 
-    /// Judges a policy whose sender has ended its series. Only its pause can still page.
+    /// Judges a policy whose sender has ended its series, for each of the `POLICY_KINDS`. Only its pause can
+    /// still page.
     pub(super) fn ended(self, policy: &PolicyReview<'_>) -> [Observation; 3] {
         let gone = || Observation::gone(Ending::Removed);
         let symptom =

@@ -49,6 +49,7 @@ impl PollFailure {
         let fault = Fault::new(ProblemKind::PollFailing, Subject::Replica(replica.to_owned()), cause)
             .details(self.errors.iter().take(MAX_ERRORS).map(|error| escape_line(error).into_owned()))
             .shown_after(SETTLING_TIME)
+            // The failure pages only if a policy reads one of the missing metrics.
             .paging_only_if(!consequences.is_empty())
             // An engine that is down is one incident.
             .caused_by([ProblemKind::SourceSilent.about(Subject::Source(self.source.clone()))]);

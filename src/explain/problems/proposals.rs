@@ -14,6 +14,7 @@ pub(super) fn overdue_rollbacks(
     state: &ReplicatedState,
     dropped: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = Fault> {
+    // A veto delays a rollback on purpose, unless only a person can make that rollback anyway.
     let overdue = state.proposals().iter().filter(|proposal| {
         state.has_outlasted_its_hold(proposal)
             && (is_left_to_a_person(proposal) || veto_of_rollback(state, proposal).is_none())
@@ -35,6 +36,7 @@ pub(super) fn overdue_rollbacks(
         };
         let mut fault = Fault::new(ProblemKind::NotRestored, Subject::Target(target.to_string()), cause);
         fault.shown_after = progress_limit(&state.genesis().parameters);
+        // An operator who has stopped the target has taken it over.
         (!controls.is_stopped()).then_some(fault)
     })
 }

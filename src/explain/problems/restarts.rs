@@ -27,6 +27,8 @@ impl Starts {
         starts.drain(..excess);
     }
 
+    /// Returns a fault if the replica has started too often, and this process has not run for long enough to
+    /// end that.
     pub(super) fn fault(&self, replica: &str, uptime: Millis, page_after: Millis) -> Option<Fault> {
         let Self(starts) = self;
         if starts.len() < REPEATED_STARTS || uptime >= STABLE_AFTER.min(page_after) {

@@ -61,6 +61,7 @@ pub fn summarize<'a>(
         problems.into_iter().map(|problem| (problem.key(), problem)).collect();
     let mut consequences: BTreeMap<&ProblemKey, Vec<&Problem>> = BTreeMap::new();
     for (key, problem) in &by_key {
+        // A problem in a cycle of causes is its own root.
         let root = root_cause(key, &by_key).unwrap_or(key);
         let of_root = consequences.entry(root).or_default();
         if root != key {
@@ -75,6 +76,7 @@ pub fn summarize<'a>(
     }));
     causes.sort_by_key(|cause| cause.severity);
     let mut lines = Vec::new();
+    // Root causes of the same kind and severity share a line if there are enough of them.
     for alike in
         causes.chunk_by(|one, next| one.severity == next.severity && one.problem.kind == next.problem.kind)
     {
@@ -110,6 +112,8 @@ pub(super) fn root_cause<'a>(
     chain.find(|key| cause_of(key).is_none())
 }
 
+/// Builds the line for one cause, or several of one kind. Its details list the consequences, and then the
+/// causes.
 fn build_line<'a>(
     severity: Severity,
     causes: Vec<&'a Problem>,
@@ -122,6 +126,7 @@ fn build_line<'a>(
         details.extend(alike.chunks(group_size(alike.len())).map(|group| group_headline(group, now)));
     }
     for cause in causes.iter().take(MAX_NAMED) {
+        // The headline of a single cause is already that of the line.
         if causes.len() > 1 {
             details.push(cause.headline(Some(now)));
         }
@@ -137,7 +142,7 @@ fn build_line<'a>(
     } else if let Some(pattern) =
         causes.iter().find(|cause| cause.kind == ProblemKind::Stopped && cause.subject.name().ends_with('*'))
     {
-        // `--target` accepts no pattern.
+        // `--target` accepts no pattern, so the pattern's own next step, which lifts all stops, is used.
         pattern.next.clone()
     } else {
         format!("for each of them: {}", first.kind.next_step("NAME"))
@@ -148,6 +153,7 @@ fn build_line<'a>(
 /// Returns the headline of one problem, or of several of one kind.
 fn group_headline(problems: &[&Problem], now: UnixMillis) -> String {
     let [first, second, rest @ ..] = problems else { return problems[0].headline(Some(now)) };
+    // "1 more" would be no shorter than the name.
     let others = match rest {
         [third] => third.subject.name().to_owned(),
         _ => format!("{} more", rest.len()),

@@ -80,27 +80,29 @@ impl Tracker {
         self.entries.get(key).map_or(Health::Healthy, |entry| entry.health)
     }
 
-    /// Applies an observation. Only one that `is_fresh` confirms a restored page. Returns its fault unless that pages.
+    /// Updates the health of `key` from an observation, and returns the fault to list if that does not page.
+    /// `is_fresh` is whether this process has enough data of its own to confirm a page from a backup.
     pub(super) fn observe(
         &mut self,
         key: &ProblemKey,
-        seen: Observation,
+        observation: Observation,
         is_fresh: bool,
         now: UnixMillis,
     ) -> Option<Fault> {
-        let Observation { input, fault, ending } = seen;
+        let Observation { input, fault, ending } = observation;
         let before = self.health(key);
-        // One policy can cover many pipelines. The page of one that is recovering must not hide the next, which pages
-        // one review later.
-        let is_another = before.is_recovering()
+        // One policy can cover many pipelines. If another fails while the first recovers, the old page ends
+        // now, and the next review opens a new one.
+        let is_other_pipeline = before.is_recovering()
             && key.kind == ProblemKind::Symptom
             && fault.as_ref().is_some_and(|fault| fault.words.thing != self.entries[key].fault.words.thing);
-        let health = before.after(if is_another { Input::Gone } else { input }, now);
+        let health = before.after(if is_other_pipeline { Input::Gone } else { input }, now);
         self.has_changed |= health != before;
         if health == Health::Healthy {
             self.remove(key, ending);
             return fault;
         }
+        // Only a bad input replaces the stored description.
         let is_bad = matches!(input, Input::Bad { .. });
         let fault = if is_bad { fault } else { None };
         match (self.entries.get_mut(key), fault) {
@@ -111,6 +113,8 @@ impl Tracker {
                 }
                 self.has_changed |= entry.fault.words.title != fault.words.title;
                 entry.health = health;
+                // The fault keeps its first start time, and a symptom stays in the cap's page that it has
+                // joined.
                 fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
                 if key.kind == ProblemKind::Symptom {
                     fault.causes = std::mem::take(&mut entry.fault.causes);
@@ -133,6 +137,7 @@ impl Tracker {
     /// Removes an entry that has become healthy, and records why its page has ended, if it had one.
     fn remove(&mut self, key: &ProblemKey, ending: Ending) {
         let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) else { return };
+        // It is no recovery if the policy pages for another reason, or if a pause was merely lifted.
         let is_still_paging =
             POLICY_KINDS.iter().any(|kind| self.health(&kind.about(key.subject.clone())).is_paging());
         let ending = if ending != Ending::Recovered {

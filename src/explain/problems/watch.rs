@@ -105,6 +105,7 @@ pub struct ProblemWatch {
 }
 
 impl ProblemWatch {
+    /// Resumes from the stored `memory`, and records this start of the process.
     #[must_use]
     pub fn new(replica: &str, page_after: Millis, mut memory: PagingMemory, now: Moment) -> Self {
         memory.starts.record(now.wall);
@@ -156,7 +157,8 @@ impl ProblemWatch {
             && self.progress.last_window.elapsed > self.started.elapsed
     }
 
-    /// Records how many points of each source this replica has accepted.
+    /// Records how many points of each source this replica has accepted, and stores which sources export
+    /// periodically.
     pub fn record_sources<'a>(
         &mut self,
         accepted: impl Iterator<Item = (&'a SourceId, u64)>,
@@ -215,12 +217,14 @@ impl ProblemWatch {
             let policy = PolicyReview::new(cycle, evaluation, index, local);
             let mut notes =
                 self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
+            // Without a new decision, the notes of the previous review still apply.
             if policy.verdict() == Some(Verdict::Unchanged) {
                 let keys =
                     [ProblemKind::Held, ProblemKind::Unanswered].map(|kind| kind.about(policy.subject()));
                 notes.extend(keys.iter().filter_map(|key| earlier_notes.remove(key)));
             }
             self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
+            // The readings have shown the symptom for long enough, but gaps keep restarting the detector.
             let is_found = self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
             if is_found && matches!(policy.evidence, Evidence::Pending { .. }) {
                 with_gaps.insert(name.clone());
@@ -252,6 +256,7 @@ impl ProblemWatch {
         faults.extend(state_faults(state).chain(missing_target_faults(&self.missing_targets)));
         faults.extend(overdue_rollbacks(state, &self.dropped_plans));
         faults.extend(self.notes.values().cloned());
+        // The pages of policies are judged only in a review, and stay listed in between.
         let paging = self.memory.faults.entries.values().filter(|entry| entry.health.is_paging());
         faults.extend(
             paging
@@ -259,6 +264,7 @@ impl ProblemWatch {
                 .filter(|fault| POLICY_KINDS.contains(&fault.problem.kind))
                 .cloned(),
         );
+        // A policy may have been removed since the last review.
         faults.retain(|fault| match &fault.problem.subject {
             Subject::Policy(name) if POLICY_KINDS.contains(&fault.problem.kind) => {
                 state.genesis().policy(name).is_some()
@@ -270,6 +276,7 @@ impl ProblemWatch {
             | Subject::Target(_) => true,
         });
         excuse_leaving_members(&mut faults, state);
+        // A fault without a start time gets the time at which this process first saw it.
         let earlier = std::mem::take(&mut self.first_seen);
         for fault in &mut faults {
             let first = earlier.get(&fault.problem.key()).copied().unwrap_or(now);
@@ -277,6 +284,7 @@ impl ProblemWatch {
             self.first_seen.insert(fault.problem.key(), first);
         }
         self.track_components(&faults, Some(state), now);
+        // A fault is listed once it pages, or has lasted for its `shown_after`.
         faults.retain_mut(|fault| {
             let key = fault.problem.key();
             let is_paging = fault.may_page && self.memory.faults.health(&key).is_paging();
@@ -300,6 +308,7 @@ impl ProblemWatch {
         let clock = self.clock(now);
         let genesis = state.map(ReplicatedState::genesis);
         let mut open = incidents::pages(&mut self.memory.faults, problems, genesis, clock, self.page_after);
+        // Without the policies, a page lacks its names and routes, so the stored version is used.
         if state.is_none() {
             open.retain(|page| self.memory.pages.iter().all(|stored| stored.key != page.key));
             open.extend_from_slice(&self.memory.pages);
@@ -320,7 +329,8 @@ impl ProblemWatch {
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
     }
 
-    /// Tracks the faults that are facts of one moment, and ends the pages of policies that are no longer listed.
+    /// Updates the health of the faults that components report at this moment, and of the tracked ones that
+    /// are no longer among `faults`. `state` is `None` while the replica has none.
     fn track_components(&mut self, faults: &[Fault], state: Option<&ReplicatedState>, now: Moment) {
         let clock = self.clock(now);
         let settling = SETTLING_TIME.min(self.page_after);
@@ -331,6 +341,7 @@ impl ProblemWatch {
         for fault in faults.iter().filter(|fault| fault.may_page) {
             let key = fault.problem.key();
             absent.remove(&key);
+            // `review_policies` tracks the faults of policies. A kind without a delay never pages.
             if !POLICY_KINDS.contains(&key.kind)
                 && let Some(delay) = key.kind.paging().delay(self.page_after)
             {
@@ -341,8 +352,9 @@ impl ProblemWatch {
             }
         }
         for key in absent {
-            let seen = match state.and_then(|state| incidents::why_gone(&key, state)) {
+            let observation = match state.and_then(|state| incidents::why_gone(&key, state)) {
                 Some(ending) => Observation::gone(ending),
+                // A policy's page is always among `faults`, unless the policy or its member has been removed.
                 None if POLICY_KINDS.contains(&key.kind) => {
                     if state.is_none() || !tracker.health(&key).is_paging() {
                         continue;
@@ -350,10 +362,11 @@ impl ProblemWatch {
                     Observation::gone(Ending::Removed)
                 }
                 None if !is_settled => continue,
+                // A page ends only after a lasting recovery, so that a flapping fault pages once.
                 None if tracker.health(&key).is_paging() => Input::Good { lasts: settling }.into(),
                 None => Input::Good { lasts: Millis::ZERO }.into(),
             };
-            tracker.observe(&key, seen, is_settled, clock);
+            tracker.observe(&key, observation, is_settled, clock);
         }
     }
 
@@ -381,12 +394,14 @@ impl PagingMemory {
         review: Review<'_>,
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
+        // Whether the sender has ended the series is stored, because the monitor forgets that soon.
         let had_ended = self.ended.remove(name);
         let has_ended = policy.has_ended(had_ended);
         if has_ended {
             self.ended.insert(name.to_owned());
         }
         let before = self.readings.remove(name).unwrap_or_default();
+        // Readings are followed only for a policy that acts or pages.
         let mut readings = Health::Healthy;
         if !has_ended && (policy.has_action() || policy.would_page()) {
             readings = review.readings_after(before, policy.evidence);
@@ -398,20 +413,26 @@ impl PagingMemory {
         let observations = if has_ended {
             review.ended(policy)
         } else {
-            let [_, answer, data] = keys.each_ref().map(|key| self.faults.health(key));
-            let was_blind = data != Health::Healthy;
+            let [_, answer_health, data_health] = keys.each_ref().map(|key| self.faults.health(key));
+            let was_blind = data_health != Health::Healthy;
+            // A possible burst of events pages at once, as blindness.
             let data = match burst {
                 Some(burst) => Observation::of(
                     Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) },
                     burst.clone(),
                 ),
-                None => review.data(policy, data),
+                None => review.data(policy, data_health),
             };
-            [review.symptom(policy, readings), review.answer(policy, readings, answer, was_blind), data]
+            [
+                review.symptom(policy, readings),
+                review.answer(policy, readings, answer_health, was_blind),
+                data,
+            ]
         };
         let observed = keys.iter().zip(observations);
-        let notes =
-            observed.filter_map(|(key, seen)| self.faults.observe(key, seen, review.is_warm(), review.now));
+        let notes = observed.filter_map(|(key, observation)| {
+            self.faults.observe(key, observation, review.is_warm(), review.now)
+        });
         let mut notes = Vec::from_iter(notes.map(|fault| fault.paging_only_if(false)));
         if policy.verdict() == Some(Verdict::Held) {
             notes.push(policy.fault(ProblemKind::Held));

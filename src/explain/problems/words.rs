@@ -16,13 +16,14 @@ const CHECK_EXPORTER: &str = "Check that the engine is up, and then the program 
 const DISTRUST: &str =
     "Call the people who run quorate. If you doubt its changes, `quorate stop --all` prevents further ones";
 
+/// Returns the message for a problem that has no wording of its own.
 pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message {
     let thing = name_thing(problem, genesis);
     let Words { title, action, next } = words(problem.kind);
     let mut errors = problem.details.clone();
     let mut seen =
         if problem.cause.is_empty() { String::new() } else { format!("{}.", capitalize(&problem.cause)) };
-    // This cause can be an engine's error.
+    // This kind's cause can quote an engine's error, so it is shown among the errors.
     if problem.kind == Kind::Unprotected {
         errors.push(std::mem::take(&mut seen));
     }
@@ -30,6 +31,7 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
     Message {
         title: match &problem.subject {
             _ if !title.is_empty() => format!("{thing} {title}"),
+            // The summary already starts with the replica, so its name is not repeated in front.
             Subject::Replica(_) => problem.kind.summary(&thing),
             Subject::Cluster | Subject::Source(_) | Subject::Target(_) | Subject::Policy(_) => {
                 format!("{thing}: {}", problem.summary)
@@ -39,6 +41,7 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
         since: problem.since_ms.unwrap_or_default(),
         seen,
         action: action.to_owned(),
+        // Every next step becomes a sentence that names a command.
         next: match next {
             command if command.starts_with('`') => format!("Run {command}."),
             advice if advice.contains("`quorate ") => format!("{}.", capitalize(&advice)),
@@ -49,12 +52,14 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
     }
 }
 
+/// Names a problem's subject as its users know it, such as "Airflow DAG etl".
 fn name_thing(problem: &Problem, genesis: Option<&Genesis>) -> String {
     match &problem.subject {
         Subject::Cluster => "quorate itself".to_owned(),
         Subject::Replica(name) => format!("quorate's server {name}"),
         Subject::Source(name) => capitalize(name),
         Subject::Target(name) => name_target(genesis, name),
+        // These concern a whole template, which is named by the group of its targets, such as "Airflow DAGs".
         Subject::Policy(name) if matches!(problem.kind, Kind::PauseCap | Kind::PolicyHalted) => {
             let mut instances = genesis.into_iter().flat_map(|genesis| &genesis.policies);
             let target = instances.find_map(|policy| {
