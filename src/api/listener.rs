@@ -221,6 +221,7 @@ pub fn encode_expiries(
     encoder: &mut DescriptorEncoder<'_>,
     expiries: &[Expiry],
 ) -> Result<(), std::fmt::Error> {
+    // A metric without samples is left out, with its description.
     if expiries.is_empty() {
         return Ok(());
     }

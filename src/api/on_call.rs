@@ -129,6 +129,7 @@ pub enum ReviewItem {
 /// Returns everything that waits for operators, by the key that orders and pages it.
 #[must_use]
 pub fn review_items(status: &StatusSnapshot) -> BTreeMap<String, ReviewItem> {
+    // The number in each key sorts motions first, then policy changes, then plans.
     let mut items = BTreeMap::new();
     for open in status.conduct.iter().flat_map(|conduct| &conduct.motions) {
         items.insert(
@@ -136,10 +137,11 @@ pub fn review_items(status: &StatusSnapshot) -> BTreeMap<String, ReviewItem> {
             ReviewItem::Motion { open: open.clone() },
         );
     }
-    let valid =
+    let unexpired_signatures =
         || status.policies.waiting.iter().filter(|signature| signature.until_ms >= status.agreed_time_ms);
-    for digest in valid().map(|signature| signature.policies) {
-        let signatures = valid().filter(|signature| signature.policies == digest).cloned().collect();
+    for digest in unexpired_signatures().map(|signature| signature.policies) {
+        let signatures =
+            unexpired_signatures().filter(|signature| signature.policies == digest).cloned().collect();
         items.insert(format!("2-{digest}"), ReviewItem::PolicyChange { digest, signatures });
     }
     for row in &status.targets {

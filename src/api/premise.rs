@@ -50,8 +50,10 @@ impl GaugePremise {
     pub fn is_ended_by(&self, value: Interval) -> bool {
         let (Ok(threshold), Ok(until)) = (self.threshold.parse::<Quantity>(), self.until.parse::<Quantity>())
         else {
+            // A threshold that cannot be parsed proves nothing.
             return false;
         };
+        // Both tests are needed, because `until` may equal the threshold.
         if self.is_above {
             value.high <= until && value.high < threshold
         } else {

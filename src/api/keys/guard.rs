@@ -99,6 +99,8 @@ impl Refusal {
     }
 }
 
+/// Checks that the client's key has a role that may use the request's route. On success, adds the key to the
+/// request, and for a relay also its name and its allowed sources.
 fn authorize(
     request: &mut Request,
     cluster: Digest,
@@ -115,10 +117,11 @@ fn authorize(
     };
     let path = request.uri().path();
     let scopes = required_scopes(path);
-    let holder = look_up(&key, scopes.contains(&TokenScope::Ingest))
-        .map_err(|denial| describe_denial(denial, key.id()))?;
+    let is_telemetry_route = scopes.contains(&TokenScope::Ingest);
+    let holder = look_up(&key, is_telemetry_route).map_err(|denial| describe_denial(denial, key.id()))?;
     let (role, scope) = match holder {
         KeyHolder::Operator => ("an operator", TokenScope::Operator),
+        // A proposer submits its proposals on the operators' route, and may otherwise only read.
         KeyHolder::Proposer if path.starts_with(crate::routes::OPERATOR_REQUESTS) => {
             ("a proposer", TokenScope::Operator)
         }
@@ -126,8 +129,9 @@ fn authorize(
         KeyHolder::Agent => ("an agent", TokenScope::Agent),
         KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
     };
-    // Every client follows the roots.
-    if !scopes.is_empty() && !scopes.contains(&scope) && !path.starts_with("/v1/roots/") {
+    // Every role may use the routes without a scope, and may fetch roots, which it needs to follow epochs.
+    let is_allowed = scopes.is_empty() || scopes.contains(&scope) || path.starts_with("/v1/roots/");
+    if !is_allowed {
         return Err(Refusal::new(
             Denial::WrongScope,
             format!("the key belongs to {role}, and may not use this route"),
@@ -150,6 +154,7 @@ fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {
                  bound with `quorate agent enroll`, and a relay or proposer in the policy file"
             ),
         ),
+        // The key may be valid, so the status invites a retry.
         KeyDenial::NotYetKnown => Refusal {
             status: StatusCode::SERVICE_UNAVAILABLE,
             ..Refusal::new(

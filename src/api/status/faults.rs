@@ -77,6 +77,7 @@ impl StatusSnapshot {
     pub fn update_service_level(&mut self, parameters: &Parameters, is_settled: bool) {
         let context = FaultContext { is_warming_up: !is_settled, ..FaultContext::default() };
         let mut faults = list_faults(self, parameters, &context);
+        // Just after a start, policies lack data only because their sources have not exported yet.
         if is_settled {
             faults.extend(policy_faults(self));
         }
@@ -114,7 +115,8 @@ pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     let mut faults = component_faults(status, &FaultContext::default());
     faults.extend(policy_faults(status).chain(threat_fault(status, DEFAULT_PAGE_AFTER)));
     let problems = list_problems(faults.clone());
-    // The limits on windows are not in the status, but its level shows their result.
+    // The status lacks the parameters by which windows are judged. If its level is worse than these problems
+    // explain, the windows must be the cause.
     let (kind, since) = match status.works {
         level if level <= service_level(&problems) => return problems,
         ServiceLevel::Full | ServiceLevel::Degraded => return problems,
@@ -142,12 +144,13 @@ fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
     })
 }
 
+/// Returns the faults of the replica, its peers, its telemetry and its targets, and the pending reviews.
 fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
     let mut faults = own_faults(status);
     let is_working = |peer: &&PeerStatus| peer.connected && !peer.not_voting;
-    let has_margin = status.margin.as_ref().is_some_and(|margin| margin.failures > 0);
+    let can_lose_a_replica = status.margin.as_ref().is_some_and(|margin| margin.failures > 0);
     let absent = status.peers.iter().filter(|peer| !is_working(peer));
-    faults.extend(absent.map(|peer| peer_fault(peer, context.operators, has_margin)));
+    faults.extend(absent.map(|peer| peer_fault(peer, context.operators, can_lose_a_replica)));
     faults.extend(conduct_faults(status));
     faults.extend(expiry_faults(status));
     faults.extend(telemetry_faults(status, context));
@@ -155,6 +158,7 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         add_target_faults(row, context, &mut faults);
     }
     for (target, stops) in &context.removed.stops {
+        // A stand-in is the name under which a whole pattern is stopped.
         let note = if is_stand_in(target) {
             "; the stop also applies to members that join later"
         } else {
@@ -204,7 +208,7 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     if let Some(detail) = &status.recovery_alarm {
         faults.push(own(ProblemKind::Alarm, "it refuses a recovery root").details([detail.clone()]));
     }
-    // A failure of the database is already a reason for not being ready.
+    // A dependency with a scheduled retry is failing. The database is already a reason for not being ready.
     let failing = status.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
     faults.extend(
         failing.map(|edge| own(ProblemKind::ExportFailing, &edge.name).details(edge.trouble.clone())),
@@ -216,7 +220,7 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
         let fault = own(ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
         faults.push(fault.paging_only_if(free_mib < DISK_PAGE_MIB));
     }
-    // No block has the heights that a recovery skips.
+    // A recovery skips a fixed number of heights. No block has them, so such a gap loses nothing.
     let lacks_blocks = |gap: &super::GapStatus| {
         let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
         !heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET)
@@ -228,29 +232,35 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     faults
 }
 
-fn peer_fault(peer: &PeerStatus, operators: Option<&Operators>, has_margin: bool) -> Fault {
+/// Returns the fault of a peer that is disconnected or does not vote. It pages only if no further replica may
+/// fail.
+fn peer_fault(peer: &PeerStatus, operators: Option<&Operators>, can_lose_a_replica: bool) -> Fault {
     let owner = operators.and_then(|operators| operators.owner_of(peer.replica.parse().ok()?));
     let name = owner.map_or_else(|| peer.replica.clone(), |owner| format!("{} ({owner})", peer.replica));
     let link = match (peer.connected, peer.only_outbound) {
         (true, _) => format!("{} is connected, but does not vote", peer.replica),
+        // Only the connection that this replica opens is up.
         (false, Some(true)) => format!("{} cannot connect to this replica", peer.replica),
         (false, Some(false) | None) => {
             format!("its peers cannot connect to {} at {}", peer.replica, peer.address)
         }
     };
-    let cause = if has_margin { "" } else { "the cluster has no replica to spare" };
+    let cause = if can_lose_a_replica { "" } else { "the cluster has no replica to spare" };
     Fault::new(ProblemKind::ReplicaDown, Subject::Replica(peer.replica.clone()), cause)
         .named(&name)
         .details([link])
-        .paging_only_if(!has_margin)
+        .paging_only_if(!can_lose_a_replica)
 }
 
+/// Returns the faults for evidence, broken links, the committee's responses to misbehaviour, and a running
+/// drill.
 fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
     let mut faults = Vec::from_iter(status.evidence.iter().map(|proof| {
         Fault::new(ProblemKind::Evidence, Subject::Replica(proof.replica.clone()), proof.kind.as_str())
             .since(proof.at_ms)
     }));
     let Some(conduct) = &status.conduct else { return faults };
+    // A replica that is down explains broken links.
     let any_down = || {
         status.peers.iter().map(|peer| ProblemKind::ReplicaDown.about(Subject::Replica(peer.replica.clone())))
     };
@@ -274,11 +284,13 @@ fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
     faults
 }
 
+/// Returns a fault while the threat level is critical. It pages once that has lasted for `delay`.
 fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
     let threat = &status.conduct.as_ref()?.threat;
     if threat.level != ThreatLevel::Critical {
         return None;
     }
+    // The start is the oldest entry of the newest unbroken run of critical levels.
     let critical = threat.history.iter().rev().take_while(|change| change.level == ThreatLevel::Critical);
     let since = critical.last().map(|change| change.at_ms);
     let cause = "more replicas are suspected than the cluster can tolerate";
@@ -288,13 +300,16 @@ fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
     )
 }
 
+/// Iterates over the faults for certificates, tokens and other items that expire soon or have expired.
 fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
+    // The agreed time is zero until the first report has been ordered.
     let now = status.agreed_time_ms;
     let soon = status
         .expires
         .iter()
         .filter(move |expiry| now != UnixMillis::ZERO && expiry.at_ms.since(now) <= EXPIRY_WARNING);
     soon.map(move |expiry| {
+        // All replicas share the root. The other items are listed for each replica.
         let subject =
             if expiry.what == "root" { Subject::Cluster } else { Subject::Replica(status.replica.clone()) };
         let verb = if expiry.at_ms <= now { "expired" } else { "expires" };
@@ -307,11 +322,13 @@ fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
     })
 }
 
+/// Returns the faults for sources that reach too few replicas, replicas that lack a source, and lost samples.
 fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
     let about =
         |kind, source: &SourceId, cause: &str| Fault::new(kind, Subject::Source(source.to_string()), cause);
     let unseen = status.margin.iter().flat_map(|margin| &margin.unseen_sources);
     let mut faults = Vec::from_iter(unseen.map(|source| about(ProblemKind::SourceUnreadable, source, "")));
+    // The remaining faults are normal until every relay has reached this replica.
     if context.is_warming_up {
         return faults;
     }
@@ -321,7 +338,8 @@ fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         let cause = format!("it receives nothing from {}", comma_separated(sources));
         faults.push(Fault::new(ProblemKind::UnevenTelemetry, subject, cause).caused_by([down]));
     }
-    // The monitor records a loss only for series that a policy reads, so other rejected points are no fault.
+    // Only a gap (`unknown`) or a relay that is down (`unheard`) is a fault. Points that were rejected
+    // without causing a gap belong to series that no policy reads.
     for counts in &status.sources {
         let SourceStatus { source: Some(source), unknown, unheard, over_quota, .. } = counts else {
             continue;
@@ -359,20 +377,24 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
     faults.extend(row.stopped_by.iter().map(|stop| stop_fault(&row.target, stop, "")));
 }
 
+/// Returns the note for one stop of a target. `note` is appended to its cause.
 fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
     let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
     let cause = format!("by {}{details}{note}", stop.operator);
     let fault =
         Fault::new(ProblemKind::Stopped, Subject::Target(display_name(target)), cause).since(stop.since_ms);
+    // A recovery stops targets in the name of the zero key.
     if stop.keyid == KeyId::ZERO {
         fault.next("check the targets in the engine, then run `quorate resume --all --recovery-only`")
     } else if is_stand_in(target) {
+        // This stop covers a whole pattern, which `--target` does not accept.
         fault.next("`quorate resume --all` lifts the stop, and the stops of single targets too")
     } else {
         fault
     }
 }
 
+/// Returns a note that counts what waits for operators, if anything does.
 fn review_fault(status: &StatusSnapshot) -> Option<Fault> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for item in review_items(status).values() {

@@ -57,11 +57,13 @@ impl Margin {
             summary.patterns.iter().any(|noted| noted.pattern.contributes_no_votes())
         };
         missing.extend(replicas.iter().filter(gives_no_votes).map(|summary| summary.replica));
+        // A passive fault, such as being down, is no sign of a Byzantine replica.
         let may_lie = |summary: &&ReplicaSummary| {
             summary.quarantine_left_ms > Millis::ZERO
                 || summary.patterns.iter().any(|noted| !noted.pattern.is_passive())
         };
         let working: BTreeSet<_> = size.indices().filter(|replica| !missing.contains(replica)).collect();
+        // `None` means that the quorum is lost.
         let spare = working.len().checked_sub(size.quorum());
         let mut by_owner: BTreeMap<&str, usize> = BTreeMap::new();
         for owner in working.iter().filter_map(|replica| operators.owner_of(*replica)) {
@@ -93,13 +95,13 @@ impl Margin {
         for source in lacking.values().flatten() {
             let lacks =
                 |replica: &ReplicaIndex| lacking.get(replica).is_some_and(|sources| sources.contains(source));
-            let seeing: Vec<_> =
+            let receivers: Vec<_> =
                 size.indices().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
-            let spare = seeing.len().checked_sub(size.honest_majority_size());
-            // A negative number means that the quorum is lost.
+            let spare = receivers.len().checked_sub(size.honest_majority_size());
+            // Too few receivers lower the margin only to 0, because a negative one means a lost quorum.
             self.failures = self.failures.min(spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0));
             match spare {
-                Some(0) => self.critical_replicas.extend(seeing),
+                Some(0) => self.critical_replicas.extend(receivers),
                 Some(_) => {}
                 None => {
                     self.unseen_sources.insert(source.clone());
@@ -161,6 +163,7 @@ impl fmt::Display for Margin {
                 comma_separated(sources)
             )?;
         }
+        // Without a spare replica, every owner is critical, so the list would add nothing.
         if *failures > 0 && !critical_owners.is_empty() {
             write!(
                 f,

@@ -142,6 +142,7 @@ impl PoliciesStatus {
         let signatures = operations.policies();
         let adopted = signatures.latest_adoption();
         let signers = adopted.into_iter().flat_map(|adopted| adopted.requests.keys());
+        // Signatures by keys that no longer belong to an operator are left out.
         let waiting = signatures.pending_signatures().filter_map(|(key, signature)| {
             let operator = operators.find_by_key(key)?;
             Some(PolicySignatureStatus {

@@ -146,6 +146,7 @@ impl SourceStatus {
             || "sources that have no accepted series".to_owned(),
             |source| format!("source {source}"),
         );
+        // If every point was too late or too early, the source's clock is the likely cause.
         let is_time = |reason: &String| {
             [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
         };

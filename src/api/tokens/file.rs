@@ -129,11 +129,13 @@ pub fn revoke_token(path: &Path, name: &TokenName) -> Result<(), TokenFileError>
     })
 }
 
+/// Applies `change` to the file's tokens under a lock, and replaces the file. A missing file has no tokens.
 fn update_file(
     path: &Path,
     change: impl FnOnce(&mut Vec<ListedToken>) -> Result<(), TokenFileError>,
 ) -> Result<(), TokenFileError> {
     let failed = |error| TokenFileError::Io { path: path.to_owned(), error };
+    // The parent of a bare file name is the empty path.
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Lock the directory instead of the file, because the file is replaced. Dropping `lock` releases the
@@ -145,6 +147,7 @@ fn update_file(
         Err(TokenFileError::Missing(_)) => Vec::new(),
         Err(error) => return Err(error),
     };
+    // Replacing another user's file would change its owner, and the server could no longer read it.
     if fs::metadata(path).is_ok_and(|file| file.uid() != rustix::process::geteuid().as_raw()) {
         return Err(TokenFileError::OtherOwner(path.to_owned()));
     }

@@ -60,6 +60,7 @@ impl PathAccess {
             path if TRACE_AND_LOG_PATHS.contains(&path) => Self::Telemetry(IngestProtocol::Otlp),
             path => match routes::scopes_for_path(path) {
                 Some([]) => Self::Open,
+                // An unlisted path needs an operator, so that a new route is never open by accident.
                 scopes => Self::Needs(scopes.unwrap_or(&[TokenScope::Operator])),
             },
         }
@@ -142,13 +143,15 @@ impl TokenGuard {
     }
 }
 
+/// Passes a request on if its token grants access to the path, and adds the token's name and sources to it.
 async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    let is_page = path == routes::WATCH_PAGE && request.method().is_safe();
-    let access = if is_page { PathAccess::Needs(routes::READER_SCOPES) } else { PathAccess::for_path(path) };
-    // A browser cannot be given a bearer token, but asks for a password. Nothing else accepts one, so the browser's
-    // stored login cannot be used to change anything.
-    let password = if is_page { basic_password(request.headers()) } else { None };
+    let is_watch_page = path == routes::WATCH_PAGE && request.method().is_safe();
+    let access =
+        if is_watch_page { PathAccess::Needs(routes::READER_SCOPES) } else { PathAccess::for_path(path) };
+    // A browser cannot send a bearer token, so the watcher's page also accepts the token as a password. No
+    // other route does, so a browser's stored login cannot change anything.
+    let password = if is_watch_page { basic_password(request.headers()) } else { None };
     let admitted = match (access, bearer_token(request.headers()).or(password.as_deref())) {
         (PathAccess::Open, _) => Ok(None),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
@@ -161,6 +164,7 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
     match admitted {
         Ok(token) => {
             if let Some(token) = token {
+                // A token that lists no sources may post for any.
                 if !token.sources.is_empty() {
                     request.extensions_mut().insert(AllowedSources(Arc::new(token.sources)));
                 }
@@ -172,7 +176,8 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
         Err(denial) => {
             guard.counters.record_denial(denial);
             let mut response = denial_response(access, denial, request.headers());
-            if is_page {
+            if is_watch_page {
+                // This makes the browser ask for the password.
                 let challenge = HeaderValue::from_static("Basic realm=\"quorate: the password is a token\"");
                 response.headers_mut().append(header::WWW_AUTHENTICATE, challenge);
             }
@@ -194,6 +199,8 @@ fn basic_password(headers: &HeaderMap) -> Option<String> {
     Some(password.to_owned())
 }
 
+/// Builds the error response with its `WWW-Authenticate` challenge. Telemetry routes use their protocol's
+/// format.
 fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
     const INVALID_TOKEN: &str = ", error=\"invalid_token\"";
     let scopes: Vec<&str> = access.scopes().iter().map(|scope| scope.as_str()).collect();
