@@ -89,6 +89,7 @@ impl BacktestAgent {
         let heads = feeds.clone().filter_map(|feed| feed.head(self.trust.shard));
         let admitted = heads
             .filter_map(|head| admit_head(&self.trust, self.memory.head(), &head.envelope().to_json()).ok());
+        // Without a new valid head, the agent continues with the one that it has.
         if let Ok(Some(head)) = newest_head(admitted.collect()) {
             self.freshness.record_head(&head, since_begin);
             self.memory.store_head_if_newer(&head);
@@ -96,6 +97,7 @@ impl BacktestAgent {
         }
         let mut plan = None;
         let mut observed = None;
+        // Fetching and reading only gather inputs for the next step. Any other step ends this poll.
         for _ in 0..MAX_STEPS_PER_POLL {
             let situation = DecisionInputs {
                 head: self.head.as_ref(),
@@ -155,6 +157,7 @@ impl BacktestAgent {
         match aim {
             ApplyGoal::Desired => self.finish_plan(plan, ReceiptOutcome::Applied {}, before, now),
             ApplyGoal::Rollback => self.finish_rollback(plan, before, now),
+            // A revert undoes a plan that left the target in an unexpected state, so it counts as failed.
             ApplyGoal::Revert => {
                 self.finish_plan(plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed }, before, now);
             }

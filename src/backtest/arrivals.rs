@@ -84,6 +84,7 @@ struct ArrivalRow {
 }
 
 impl ArrivalColumns {
+    /// Finds the count column, and the columns that the duration model names.
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let header_error = |why| TableError { line: table.header_line(), column: None, why };
         let mut per = Vec::new();
@@ -100,6 +101,7 @@ impl ArrivalColumns {
             per.push((column, *us));
         }
         let count = table.column_index(COUNT_COLUMN);
+        // A single unused column most likely holds the counts. Ignoring it would make each row one job.
         let others: Vec<usize> = table.value_columns().collect();
         if per.is_empty()
             && count.is_none()
@@ -114,6 +116,7 @@ impl ArrivalColumns {
         Ok(Self { count, per })
     }
 
+    /// Parses a row's time and count, and computes the duration of its jobs, which is at least 1 ms.
     fn parse_row(&self, cells: &Cells<'_>, work: &JobDurationModel) -> Result<ArrivalRow, TableError> {
         let mut work_us = u128::from(work.base_us);
         for (column, us) in &self.per {
@@ -152,10 +155,10 @@ fn parse_whole_number(text: &str) -> Option<u64> {
     (number < 10_u64.pow(18)).then_some(number)
 }
 
-/// Converts the rows of an arrivals file into individual jobs. Returns `None` if there are no jobs or too
-/// many.
+/// Spreads each row's jobs evenly over the time until the next row. Returns `None` if there are no jobs or
+/// too many.
 fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
-    let begin = rows.first()?.at_ms;
+    let first_ms = rows.first()?.at_ms;
     let last = rows.len() - 1;
     let mut jobs = Vec::new();
     for (index, row) in rows.iter().enumerate() {
@@ -166,8 +169,9 @@ fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
             None => 0,
         };
         for number in 0..row.count {
-            let later = u128::from(gap) * u128::from(number) / u128::from(row.count);
-            let at_ms = row.at_ms - begin + u64::try_from(later).expect("the offset is less than the gap");
+            let offset_ms = u128::from(gap) * u128::from(number) / u128::from(row.count);
+            let at_ms =
+                row.at_ms - first_ms + u64::try_from(offset_ms).expect("the offset is less than the gap");
             jobs.push(WorkloadJob { at_ms, work_ms: row.work_ms });
             if jobs.len() > MAX_JOBS {
                 return None;

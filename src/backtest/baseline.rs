@@ -99,16 +99,16 @@ impl BaselineScenario {
     /// (BACKTEST-B1). Returns `None` if `most` workers are not enough.
     #[must_use]
     pub fn find_smallest_fixed_pool(&self, most: u32) -> Option<(u32, BaselineResult)> {
-        let serves = |workers| {
+        let measure_if_sufficient = |workers| {
             let measured = self.measure_fixed_pool(workers);
             (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
         };
-        let mut best = (most, serves(most)?);
+        let mut best = (most, measure_if_sufficient(most)?);
         let mut low = 1;
         let mut high = most;
         while low < high {
             let middle = low + (high - low) / 2;
-            match serves(middle) {
+            match measure_if_sufficient(middle) {
                 Some(measured) => {
                     high = middle;
                     best = (middle, measured);
@@ -145,13 +145,15 @@ impl BaselineScenario {
         let initial_sizes = (0..=most).step_by(stride).chain([most]);
         let candidates = initial_sizes
             .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
-        let served = candidates.filter_map(|(workers, preference)| self.greedy_schedule(workers, preference));
+        let feasible =
+            candidates.filter_map(|(workers, preference)| self.greedy_schedule(workers, preference));
         let step_ms = self.step.as_millis().max(1);
         let steps =
             usize::try_from(self.measure_fixed_pool(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
         let constant = Schedule { step_ms, workers: vec![most; steps] };
         let constant = self.run_schedule(&constant).map(|measured| (constant, measured));
-        let greedy = served.min_by_key(|(_, measured)| measured.account.worker_ms);
+        let greedy = feasible.min_by_key(|(_, measured)| measured.account.worker_ms);
+        // Trimming is slow, so only the cheapest greedy schedule and the constant pool are trimmed.
         let trimmed = [constant, greedy]
             .into_iter()
             .flatten()
@@ -164,13 +166,13 @@ impl BaselineScenario {
     /// level.
     fn remove_unneeded_workers(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
-        let shortest = usize::try_from(MIN_WORKER_REMOVAL_MS / schedule.step_ms).unwrap_or(1).max(1);
-        let mut length = steps.next_power_of_two();
-        while length >= shortest {
-            for from in (0..steps).step_by(length) {
+        let min_period_steps = usize::try_from(MIN_WORKER_REMOVAL_MS / schedule.step_ms).unwrap_or(1).max(1);
+        let mut period_steps = steps.next_power_of_two();
+        while period_steps >= min_period_steps {
+            for from in (0..steps).step_by(period_steps) {
                 loop {
                     let mut smaller = schedule.clone();
-                    let part = from..(from + length).min(steps);
+                    let part = from..(from + period_steps).min(steps);
                     for workers in &mut smaller.workers[part] {
                         *workers = workers.saturating_sub(1);
                     }
@@ -183,7 +185,7 @@ impl BaselineScenario {
                     }
                 }
             }
-            length /= 2;
+            period_steps /= 2;
         }
         best
     }
@@ -277,9 +279,14 @@ impl Stabilizer {
             self.recommended.pop_front();
         }
         let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(recommendation);
-        let most = self.current.saturating_mul(2).max(self.current.saturating_add(SCALE_UP_WORKERS));
-        let wanted =
-            if recommendation > self.current { recommendation.min(most) } else { highest.min(self.current) };
+        let scale_up_limit =
+            self.current.saturating_mul(2).max(self.current.saturating_add(SCALE_UP_WORKERS));
+        // Scaling up is immediate but limited. Scaling down stops at the highest recent recommendation.
+        let wanted = if recommendation > self.current {
+            recommendation.min(scale_up_limit)
+        } else {
+            highest.min(self.current)
+        };
         let (min, max) = self.bounds;
         self.current = wanted.clamp(min, max);
         self.current
@@ -303,9 +310,12 @@ impl TargetTrackingAutoscaler {
         Self { target_percent: target_percent.max(1), previous_totals: PoolTotals::default(), stabilizer }
     }
 
+    /// Returns the size that brings the utilisation to its target. `busy_ms` and `ready_ms` are the worker
+    /// times since the last run.
     fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
         let ready = queue.ready_workers();
         let starting = queue.starting_workers();
+        // Without a ready worker, there is no utilisation to measure.
         if ready_ms == 0 {
             return self.stabilizer.current;
         }
@@ -323,6 +333,7 @@ impl TargetTrackingAutoscaler {
         // again.
         let all = ready + starting;
         let percent = busy_ms * 100 * ready / (ready_ms * all);
+        // The ready workers are overloaded, so the corrected utilisation must never shrink the pool.
         if is_near(percent) || percent < self.target_percent {
             return self.stabilizer.current;
         }
@@ -388,6 +399,7 @@ fn best_worker_index(
 }
 
 impl Schedule {
+    /// Assigns each job to a worker greedily, starting with `ready` workers, and counts the workers per step.
     fn new(
         jobs: &[WorkloadJob],
         ready: u32,
@@ -405,10 +417,10 @@ impl Schedule {
                 lifetimes.into_iter().partition(|worker| worker.free_at + start_up > job.at_ms);
             lifetimes = kept;
             released.extend::<Vec<WorkerLifetime>>(idle_too_long);
-            let latest = job.at_ms + bound;
+            let latest_start = job.at_ms + bound;
             let busy = best_worker_index(
                 &lifetimes,
-                |worker| (job.at_ms..=latest).contains(&worker.free_at),
+                |worker| (job.at_ms..=latest_start).contains(&worker.free_at),
                 WorkerLifetime::rank_by_earliest_free,
             );
             let idle = best_worker_index(
@@ -425,7 +437,7 @@ impl Schedule {
                 continue;
             }
             // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
-            let begins_at = latest.max(start_up);
+            let begins_at = latest_start.max(start_up);
             lifetimes.push(WorkerLifetime {
                 requested_at: begins_at - start_up,
                 free_at: begins_at + job.work_ms,
@@ -433,6 +445,8 @@ impl Schedule {
         }
         released.extend(lifetimes);
         let step_ms = step.as_millis().max(1);
+        // `changes` has the difference in pool size at each step. A worker leaves one step after its last
+        // job.
         let steps = released.iter().map(|worker| worker.free_at / step_ms + 2).max().unwrap_or(1);
         let mut changes = vec![0_i64; usize::try_from(steps + 1).unwrap_or(usize::MAX)];
         let index = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);

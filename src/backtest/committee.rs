@@ -117,12 +117,14 @@ impl BacktestCommittee {
                 me,
                 key: key.clone(),
             })?;
+            // A replay of recorded metrics needs only decisions, and gets its windows from outside.
             if output == CommitteeOutput::Decisions {
                 cycle.use_for_backtest();
             }
             let monitor = (output == CommitteeOutput::Everything)
                 .then(|| new_monitor(genesis, Arc::clone(cycle.state().selection()), begin));
             let mut driver = CycleDriver::new(cycle, DriverStart::default(), begin);
+            // There is no journal to replay.
             driver.finish_replay(begin);
             Ok(BacktestReplica {
                 driver,
@@ -272,6 +274,8 @@ impl BacktestCommittee {
         }
     }
 
+    /// Carries out one output of the replica `me`. All replicas decide the same, so only the first one's
+    /// decisions and changes become notifications.
     fn handle_output(&mut self, me: ReplicaIndex, output: DriverOutput, now: UnixMillis) {
         let is_first = me.as_u16() == 0;
         match output {
@@ -299,6 +303,7 @@ impl BacktestCommittee {
                 let shard = head.document().shard;
                 self.replicas[me.as_usize()].feed.publish_head(*head);
                 let certifiers = self.head_certifiers.entry((number, shard)).or_default();
+                // Agents are notified once, when enough replicas serve the head to include an honest one.
                 if certifiers.insert(me) && certifiers.len() == self.one_honest {
                     self.notifications.push(CommitteeNotification::Head(shard));
                 }

@@ -20,6 +20,7 @@ pub(crate) struct CounterStarts {
 impl CounterStarts {
     /// Converts the next answer of a run that started at `begin`.
     pub(crate) fn convert(&mut self, answer: &PlantAnswer, begin: UnixMillis, genesis: &Genesis) -> Batch {
+        // Under rules 1 to 3, every counter starts with the run.
         if !genesis.rules.tracks_senders() {
             return answer.to_batch(begin);
         }
@@ -27,6 +28,7 @@ impl CounterStarts {
             if sample.kind == PlantSampleKind::Gauge {
                 return begin;
             }
+            // A new counter of a known source was still zero one lookback ago. Its first start time is kept.
             let absent_at = sample.measured_at(answer.now_ms).minus(genesis.parameters.longest_hold);
             let start = if self.sources.contains(&sample.source) { absent_at.max(begin) } else { begin };
             *self.starts.entry(sample.series_key()).or_insert(start)

@@ -213,6 +213,7 @@ impl PlantAnswer {
         self.to_batch_with_starts(|_| begin)
     }
 
+    /// Converts the samples to a batch. `start_of` returns the time at which a sample's counter was zero.
     pub(crate) fn to_batch_with_starts(&self, mut start_of: impl FnMut(&PlantSample) -> UnixMillis) -> Batch {
         let mut batch = Batch::default();
         for sample in &self.samples {

@@ -255,6 +255,7 @@ impl QueuePlant {
     fn process_due_events(&mut self) {
         let now = self.now;
         let totals = &mut self.totals;
+        // Finish the due jobs and start-ups. A draining worker leaves with its job.
         self.workers.retain_mut(|worker| {
             let Some((_, work_ms)) = worker.current_job().filter(|(until, _)| *until <= now) else {
                 if worker.next_state_change_time().is_some_and(|at| at <= now) {
@@ -268,6 +269,7 @@ impl QueuePlant {
             *worker = PoolWorker::Idle;
             stays
         });
+        // Then admit the arrivals, and give waiting jobs to idle workers.
         while let Some(job) = self.next_job().copied().filter(|job| job.at_ms <= now) {
             self.waiting.push_back(job);
             self.totals.arrived += 1;
@@ -351,8 +353,10 @@ impl BacktestPlant for QueuePlant {
         };
         let begin = *self.started_at.get_or_insert(span.from);
         self.advance(span.now.since(begin).as_millis());
-        let exports = |at: UnixMillis| at.since(begin).as_millis() / self.export_interval.as_millis().max(1);
-        let is_due = exports(span.now) > exports(span.from);
+        // Metrics are exported in each step that crosses a multiple of the export interval.
+        let exports_until =
+            |at: UnixMillis| at.since(begin).as_millis() / self.export_interval.as_millis().max(1);
+        let is_due = exports_until(span.now) > exports_until(span.from);
         let answer = PlantAnswer {
             v: VERSION,
             now_ms: span.now,
@@ -360,6 +364,7 @@ impl BacktestPlant for QueuePlant {
             done: self.is_done(),
             account: Some(self.cost_and_violations()),
         };
+        // The order takes effect at the end of the step, after the samples were taken.
         self.scale_to(wanted);
         Ok(answer)
     }

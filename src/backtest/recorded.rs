@@ -210,6 +210,7 @@ impl ReplayLoop {
     }
 
     fn record_veto(&mut self, vetoed: &VetoedChange, at_ms: UnixMillis) {
+        // The loop runs past the end of the recording to close its last windows. Those events do not count.
         if at_ms > self.end {
             return;
         }
@@ -226,12 +227,15 @@ impl ReplayLoop {
         });
     }
 
+    /// Adds the symptoms that started or ended in a control cycle and its plans to the events and the totals.
     fn record_cycle(&mut self, result: &CycleResult) {
         let window = self.genesis.parameters.window;
         let at_ms = result.window.end_time(window);
+        // This window lies after the end of the recording.
         if at_ms > self.end {
             return;
         }
+        // Earlier steps are no longer needed. A window without a step is a gap in the recording.
         self.fed = self.fed.split_off(&at_ms);
         let is_recorded = self.fed.contains(&at_ms);
         let ReplayOutcome { events, totals, .. } = &mut self.outcome;
@@ -278,6 +282,7 @@ impl ReplayLoop {
                 }
                 PolicyDecision::Held { why } if is_recorded && self.firing.contains(policy) => {
                     let totals = totals_of(totals, policy);
+                    // The reason is kept only to explain a policy that has made no plan at all.
                     totals.last_held = (totals.plans == 0).then(|| why.to_string());
                 }
                 PolicyDecision::Held { .. }
@@ -305,7 +310,8 @@ fn totals_of<'a>(totals: &'a mut BTreeMap<String, PolicyTotals>, policy: &str) -
     totals.get_mut(declared_name(policy)).expect("every declared policy has totals")
 }
 
-/// Applies BACKTEST-R1 and BACKTEST-R2 to a genesis.
+/// Returns the genesis with every policy acting without approvals (BACKTEST-R2), and with no evaluation of
+/// effects, because recorded metrics do not react to plans (BACKTEST-R1).
 fn without_operators_or_feedback(genesis: &Genesis) -> Result<Genesis, SettingsError> {
     let mut genesis = with_backtest_keys(genesis);
     for target in &mut genesis.targets {

@@ -192,6 +192,7 @@ pub fn run_from(
         cluster.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
         cluster.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
         watch(BacktestDetail::Event(BacktestEvent::Answered(span.now.since(begin), &answer)));
+        // A plant need not report its cost in every answer.
         account = answer.account.or(account);
         let is_done = answer.done;
         last = Some(answer);
@@ -227,7 +228,7 @@ struct BacktestCluster {
     committee: BacktestCommittee,
     agents: Vec<BacktestAgent>,
     /// The scheduled polls, by time and by the shard whose agents poll.
-    pulls: BTreeMap<(UnixMillis, Shard), ()>,
+    polls: BTreeMap<(UnixMillis, Shard), ()>,
     plans: u64,
     digest: Digest,
 }
@@ -248,7 +249,7 @@ impl BacktestCluster {
                 CommitteeOutput::Everything,
             )?,
             agents: BacktestAgent::create_agents(genesis, &root),
-            pulls: BTreeMap::new(),
+            polls: BTreeMap::new(),
             plans: 0,
             digest: genesis.digest(),
         })
@@ -265,16 +266,17 @@ impl BacktestCluster {
     /// Runs all events that are due up to `until`, in time order.
     fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(BacktestDetail<'_>)) {
         loop {
-            let event = self.committee.next_event_at();
-            let pull = self.pulls.first_key_value().map(|((at, shard), ())| (*at, *shard));
-            match pull {
-                Some((at, shard)) if at <= event && at <= until => {
-                    self.pulls.remove(&(at, shard));
+            let next_event_at = self.committee.next_event_at();
+            let next_poll = self.polls.first_key_value().map(|((at, shard), ())| (*at, *shard));
+            match next_poll {
+                // An agent's poll runs before a committee event with the same time.
+                Some((at, shard)) if at <= next_event_at && at <= until => {
+                    self.polls.remove(&(at, shard));
                     self.run_agent_polls(at, shard);
                 }
-                Some(_) | None if event <= until => {
+                Some(_) | None if next_event_at <= until => {
                     for notification in self.committee.advance() {
-                        self.handle_notification(&notification, event, watch);
+                        self.handle_notification(&notification, next_event_at, watch);
                     }
                 }
                 Some(_) | None => return,
@@ -306,7 +308,7 @@ impl BacktestCluster {
             }
             CommitteeNotification::Vetoed(vetoed) => watch(BacktestDetail::Vetoed(since, vetoed)),
             CommitteeNotification::Head(shard) => {
-                self.pulls.insert((now.plus(POLL_INTERVAL), *shard), ());
+                self.polls.insert((now.plus(POLL_INTERVAL), *shard), ());
             }
             CommitteeNotification::Changed(change) => {
                 watch(BacktestDetail::Changed(change));

@@ -121,7 +121,7 @@ impl Chart {
         }
         // Many lines across the plots would hide the data.
         let ruled_marks = if marks.len() <= MAX_RULES { &marks[..] } else { &[] };
-        let rules = html! {
+        let mark_lines = html! {
             @for mark in ruled_marks {
                 line.rule x1=(axis.percent(mark.at)) x2=(axis.percent(mark.at)) y1="0" y2="100%" {}
             }
@@ -131,8 +131,8 @@ impl Chart {
                 @for Panel { caption, plot } in &self.panels {
                     div.caption { (caption) }
                     @match plot {
-                        Plot::Readings(points, thresholds) => (readings::render(points, thresholds, &axis, &rules)),
-                        Plot::States(states) => (states::render(states, &axis, &rules)),
+                        Plot::Readings(points, thresholds) => (readings::render(points, thresholds, &axis, &mark_lines)),
+                        Plot::States(states) => (states::render(states, &axis, &mark_lines)),
                     }
                 }
                 (render_marks(&marks, &axis))
@@ -142,6 +142,7 @@ impl Chart {
         }
     }
 
+    /// Returns the legend, with a key only for what the chart shows.
     fn legend(&self, marks: &[&Mark]) -> Markup {
         let readings = || {
             self.panels.iter().filter_map(|panel| match &panel.plot {

@@ -35,13 +35,15 @@ pub fn hazard_card(hazard: &Hazard, mark: &Markup) -> Markup {
     }
 }
 
+/// Returns a table of the hazard's actions in time order. Each run has its own column, unless there are too
+/// many.
 fn timeline(hazard: &Hazard) -> Markup {
     let start = hazard.timeline.first().map_or(UnixMillis::ZERO, |first| first.at_ms);
     let elapsed = |at: UnixMillis| {
         let millis = at.since(start).as_millis();
         format!("+{}.{:03} s", millis / 1000, millis % 1000)
     };
-    let run = |index: usize| {
+    let run_heading = |index: usize| {
         html! {
             @if let Some(run) = hazard.runs.get(index) {
                 b.letter { (run_letter(index)) } (run.job)
@@ -59,12 +61,12 @@ fn timeline(hazard: &Hazard) -> Markup {
     };
     let has_columns = hazard.runs.len() <= MAX_COLUMNS;
     html! {
-        @if !has_columns { @for index in 0..hazard.runs.len() { p { (run(index)) } } }
+        @if !has_columns { @for index in 0..hazard.runs.len() { p { (run_heading(index)) } } }
         div.scroll { table.runs {
             thead { tr {
                 th scope="col" { "Time" }
                 @if has_columns {
-                    @for index in 0..hazard.runs.len() { th scope="col" { (run(index)) } }
+                    @for index in 0..hazard.runs.len() { th scope="col" { (run_heading(index)) } }
                 } @else {
                     th scope="col" { "Run" } th scope="col" { "Action" }
                 }

@@ -42,10 +42,11 @@ impl ScalingRule for QueueLengthRule {
         if !self.stabilizer.is_due(now_ms) {
             return current;
         }
-        let hundredths = 100 * (queue.depth() + queue.running_jobs());
-        let aim = self.target_hundredths * u64::from(current);
-        let is_near = hundredths.abs_diff(aim) * TOLERANCE_DIVISOR <= aim;
-        let wanted = u32::try_from(hundredths.div_ceil(self.target_hundredths)).unwrap_or(u32::MAX);
+        // Like the target, the number of jobs is in hundredths. Within the tolerance, the size stays.
+        let jobs = 100 * (queue.depth() + queue.running_jobs());
+        let jobs_at_target = self.target_hundredths * u64::from(current);
+        let is_near = jobs.abs_diff(jobs_at_target) * TOLERANCE_DIVISOR <= jobs_at_target;
+        let wanted = u32::try_from(jobs.div_ceil(self.target_hundredths)).unwrap_or(u32::MAX);
         self.stabilizer.apply(now_ms, if is_near { current } else { wanted })
     }
 }
@@ -78,13 +79,14 @@ impl<'a> QueueLengthSearch<'a> {
             TARGETS.into_iter().chain(larger.skip(1)).take_while(|target| *target <= MAX_TARGET)
         {
             let next = QueueLengthSettings { target_hundredths, ..best };
-            // Larger targets only delay jobs further, or leave the pool at its minimum.
             let next_result = self.measure(next);
             let best_result = self.measure(best);
             let is_worse = next_result.account.violation_minutes > best_result.account.violation_minutes;
             let has_no_effect = next != best && next_result == best_result;
             misses_in_a_row = if is_worse || has_no_effect { misses_in_a_row + 1 } else { 0 };
             best = self.best_of(best, [next]);
+            // Larger targets would only delay jobs further, or leave the pool at its minimum. Those up to one
+            // job per worker are always tried.
             if misses_in_a_row >= 2 && target_hundredths > 100 {
                 break;
             }
@@ -140,6 +142,7 @@ impl<'a> QueueLengthSearch<'a> {
             .unwrap_or(first)
     }
 
+    /// Returns the median result of these settings over the phases of the rule's tick. Results are cached.
     fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
         let (_, max) = self.bounds;
         let at_phase = |next_ms| {

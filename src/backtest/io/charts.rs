@@ -68,6 +68,7 @@ impl BacktestCharts {
 
     /// Returns the content of the report, with `summary` above the charts.
     pub fn render(&self, summary: &Markup) -> Markup {
+        // The policies of one target share a chart. A policy without a target gets its own.
         let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
         for (index, policy) in self.genesis.policies.iter().enumerate() {
             let target = policy.action.as_ref().map(|action| &action.target);
@@ -89,6 +90,8 @@ impl BacktestCharts {
         }
     }
 
+    /// Builds one chart: a panel for each policy's reading, one for the target's planned state, and a mark
+    /// for each plan.
     fn chart(&self, target: Option<&TargetId>, policies: &[usize], plans: &[PlanStep]) -> Chart {
         let period = self.period.clone().unwrap_or_default();
         let reading = |index: &usize| {

@@ -77,17 +77,19 @@ pub fn measure_baselines<E>(
     on_progress("the smallest static pool without violations");
     let smallest = scenario.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
-    let serves = smallest
+    let smallest_result = smallest
         .map(|(_, measured)| measured)
         .ok_or("no static pool size meets the service level in every step");
-    report(format!("static, the smallest that serves: {workers}"), serves)?;
+    report(format!("static, the smallest that serves: {workers}"), smallest_result)?;
     on_progress("foresight");
     let (_, max) = bounds;
-    let most = smallest.map_or(max, |(workers, _)| workers);
+    let largest_pool = smallest.map_or(max, |(workers, _)| workers);
     let is_short = scenario.jobs.len() <= MAX_FORESIGHT_JOBS
         && scenario.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
     let foresight = if is_short {
-        scenario.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation")
+        scenario
+            .measure_clairvoyant_schedule(largest_pool)
+            .ok_or("the search found no schedule without a violation")
     } else {
         Err("left out, because the search takes too long above 2 hours or 30,000 jobs")
     };
@@ -133,6 +135,7 @@ impl ComparisonRow {
         Self::new(rule, Ok(measured))
     }
 
+    /// Builds a row from a measurement, or from the reason why there is none.
     fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
         let unfinished = "jobs remained at the time limit; increase --max-time";
         let why = match measured {
@@ -157,6 +160,7 @@ impl fmt::Display for ComparisonRow {
         let minutes = number(self.violation_minutes);
         let wait = number(self.longest_wait_s);
         let changes = number(self.changes);
+        // The row for the work alone has no violations either, but it has hours and no `why`.
         let is_missing = self.why.is_some() && self.violation_minutes.is_none();
         let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
         write!(f, "{:<40} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;

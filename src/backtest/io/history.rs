@@ -90,6 +90,7 @@ pub async fn replay(
     };
     let groups = group_metric_names(reader.selection.selectors());
     if is_open_ended {
+        // A request for no metrics and no time returns only the range of the stored windows.
         let empty = reader.fetch("", &(UnixMillis::ZERO..UnixMillis::ZERO)).await?;
         // A replica cannot make the replay run for ever by claiming a window in the far future.
         let latest = replays.requested.start.plus(MAX_PERIOD);
@@ -97,10 +98,11 @@ pub async fn replay(
     }
     let until = WindowIndex::from_time(replays.requested.end, window).start(window);
     let mut next = Some(replays.requested.start);
-    let mut count = 0;
-    let mut doubtful = 0;
+    let mut replayed_windows = 0;
+    let mut incomplete_windows = 0;
     while let Some(since) = next {
         let mut windows = BTreeMap::new();
+        // The first group of metrics decides where this page ends. The others are read up to the same time.
         next = reader.read_page(&groups[0], since..until, &mut windows).await?;
         let end = next.unwrap_or(until);
         for metrics in &groups[1..] {
@@ -112,10 +114,10 @@ pub async fn replay(
         // The newest window may be stored between two requests, and would then lack some metrics.
         for (stored, _) in windows.into_values().filter(|(_, requests)| *requests == groups.len()) {
             check_answerable(replays, &stored)?;
-            doubtful += usize::from(stored.has_unknown || !stored.missed.is_empty());
+            incomplete_windows += usize::from(stored.has_unknown || !stored.missed.is_empty());
             let step = stored.into_step(window, &mut replays.coverage);
             replays.feed(&step, window)?;
-            count += 1;
+            replayed_windows += 1;
         }
     }
     let Some(replayed) = replays.replayed.clone() else {
@@ -124,8 +126,9 @@ pub async fn replay(
         });
         return Err(HistoryError::Empty { available });
     };
-    let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis()).saturating_sub(count);
-    warn_about_unknown_windows(replays, usize::try_from(missing).unwrap_or(usize::MAX), doubtful);
+    let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis())
+        .saturating_sub(replayed_windows);
+    warn_about_unknown_windows(replays, usize::try_from(missing).unwrap_or(usize::MAX), incomplete_windows);
     warn_about_unselected_series(replays, in_force);
     Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
 }
@@ -145,6 +148,7 @@ fn warn_about_unknown_windows(replays: &mut Replays, missing: usize, doubtful: u
     }
 }
 
+/// Joins the metrics' names with line feeds, into groups that each fit one request.
 fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
     let mut groups: Vec<String> = Vec::new();
     for name in selectors.iter().map(|selector| selector.name.as_str()).collect::<BTreeSet<_>>() {
@@ -158,6 +162,8 @@ fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
     groups
 }
 
+/// Fails if the window's statistics cannot answer a policy of the file. Such a policy of the baseline is only
+/// left out of the comparison.
 fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<(), HistoryError> {
     if let Some((policy, why)) = find_unanswerable(&replays.file, window).first() {
         return Err(HistoryError::Unanswerable { policy: policy.name.clone(), why: why.to_string() });
@@ -173,6 +179,7 @@ fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<
 
 /// Warns about selectors that can match series that the cluster does not store.
 fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
+    // Under earlier rules, the cluster stores every series.
     if !in_force.rules.reports_carry_a_selection() {
         return;
     }
@@ -228,16 +235,19 @@ impl HistoryReader {
             let (stored, pages) = windows.entry(start_ms).or_insert_with(empty);
             *pages += 1;
             for (id, statistic, median, low, high) in values {
+                // The replica sends all series of a metric, including those that no policy reads.
                 let Some(key) = keys.get(&id) else { continue };
                 let parse = |text: String| text.parse::<Quantity>().map_err(|_| HistoryError::MalformedValue);
                 let statistic = Statistic::ALL.into_iter().find(|known| known.as_str() == statistic);
                 let statistic = statistic.ok_or(HistoryError::MalformedValue)?;
                 let median = parse(median)?;
+                // An end of the range is omitted if it equals the median.
                 let end = |end: Option<String>| end.map_or(Ok(median), parse);
                 let value = Interval { low: end(low)?, median, high: end(high)? };
                 stored.series.entry(key.clone()).or_default().insert(statistic, value);
             }
         }
+        // A cursor that does not advance, or lies beyond the requested period, ends the paging.
         Ok(page.next.filter(|next| period.start < *next && *next == period.end))
     }
 
@@ -263,6 +273,7 @@ impl HistoryReader {
                 Ok(Err(error)) => {
                     errors.push(format!("{}: the response is malformed: {error}", replica.url()));
                 }
+                // If a page was served before, the error most likely means a busy database, so it is retried.
                 Err(_) if attempts < MAX_ATTEMPTS && self.stored.is_some() => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;

@@ -41,6 +41,7 @@ impl LineageRecording {
         if !path.is_dir() {
             return self.read_event_file(path).map_err(unreadable);
         }
+        // A symbolic link has led to a directory that was already read.
         if !self.directories.insert(path.canonicalize().map_err(&unreadable)?) {
             return Ok(());
         }
@@ -57,10 +58,12 @@ impl LineageRecording {
         Ok(())
     }
 
+    /// Reads a file that has one JSON document per line, or pretty-printed documents that span several lines.
     fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
         let mut input = table_file::open(path)?;
         match input.fill_buf()? {
-            // The byte-order marks of UTF-8 and of UTF-16.
+            // A byte-order mark of UTF-8 is skipped. One of UTF-16 means that the whole file must be
+            // converted.
             [0xef, 0xbb, 0xbf, ..] => input.consume(3),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
                 let mut bounded = input.take(MAX_DOCUMENT_BYTES);
@@ -75,15 +78,17 @@ impl LineageRecording {
             _ => {}
         }
         let mut text = Vec::new();
-        let mut is_first = true;
+        let mut is_first_content = true;
         for line in 1_u64.. {
             text.clear();
             let mut bounded = input.by_ref().take(MAX_DOCUMENT_BYTES);
             if bounded.read_until(b'\n', &mut text)? == 0 {
                 break;
             }
-            let is_indented = is_first && matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
-            if is_indented {
+            // If the first line with content leaves a document open, the rest of the file is read as a whole.
+            let is_pretty_printed =
+                is_first_content && matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
+            if is_pretty_printed {
                 bounded.read_to_end(&mut text)?;
             }
             if bounded.limit() == 0 {
@@ -91,9 +96,9 @@ impl LineageRecording {
                     "line {line} starts a document of more than 256 MiB; write one event per line"
                 )));
             }
-            is_first &= text.trim_ascii().is_empty();
+            is_first_content &= text.trim_ascii().is_empty();
             let stream = serde_json::Deserializer::from_slice(&text).into_iter::<&RawValue>();
-            let documents = if is_indented { stream.collect::<Result<Vec<_>, _>>().ok() } else { None };
+            let documents = if is_pretty_printed { stream.collect::<Result<Vec<_>, _>>().ok() } else { None };
             match documents {
                 Some(documents) => {
                     for document in documents {
@@ -112,6 +117,7 @@ impl LineageRecording {
         Ok(())
     }
 
+    /// Adds the events of one JSON document, and counts the invalid ones as skipped at `location`.
     fn add_events_from_document(&mut self, document: &[u8], location: &dyn Display) {
         if document.trim_ascii().is_empty() {
             return;

@@ -88,6 +88,7 @@ pub struct RunObserver {
 }
 
 impl RunObserver {
+    /// Records which policies made a plan, and each policy's most informative decision so far.
     pub fn record_decisions(&mut self, reports: &[PolicyReport]) {
         // A window without a usable reading is no attempt. Every run starts with some.
         let is_quiet = |decision: &PolicyDecision| {
@@ -100,6 +101,7 @@ impl RunObserver {
             if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
                 self.planned.insert(policy.clone());
             }
+            // A quiet decision never replaces an attempt to act.
             if !is_quiet(decision) || self.decisions.get(policy).is_none_or(is_quiet) {
                 self.decisions.insert(policy.clone(), decision.clone());
             }
@@ -114,6 +116,7 @@ impl RunObserver {
         genesis: &Genesis,
     ) -> Option<BottleneckLine> {
         let policy = genesis.policy(finding.policy.as_ref()?).filter(|policy| sizes_a_pool(policy))?;
+        // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
         if finding.symptom != Symptom::Capacity || finding.against <= Some(Quantity::ZERO) {
             self.limited.remove(&policy.name);
             return None;
@@ -173,11 +176,13 @@ impl RunObserver {
                 let policy = &policy.name;
                 let name = &indicator.selector.name;
                 let text = name.escape_debug();
+                // The value is the metric's longest pause, including the current one.
                 match self.times.get(name).map(|(last, pause)| self.now.since(*last).max(*pause)) {
                     None => warnings.push(format!(
                         "policy {policy} reads {text}, which the plant never sent{}",
                         suggestion_suffix(name, self.times.keys().map(String::as_str))
                     )),
+                    // The statistic `Last` needs a gauge, and a model's other inputs need counters.
                     Some(_) if self.gauges.contains(name) != (indicator.statistic == Statistic::Last) => {
                         let needed = if self.gauges.contains(name) { "a counter" } else { "a gauge" };
                         warnings.push(format!(

@@ -124,7 +124,7 @@ impl PrometheusReader {
         let mut next = WindowIndex::from_time(replays.requested.start, step).index();
         let end = WindowIndex::from_time(replays.requested.end, step).index();
         let mut steps = FIRST_PAGE_STEPS;
-        let mut most_steps = MAX_PAGE_STEPS;
+        let mut max_steps = MAX_PAGE_STEPS;
         let mut skipped = 0;
         let mut has_samples = false;
         while next < end {
@@ -134,9 +134,10 @@ impl PrometheusReader {
             let mut page =
                 SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
             match self.fill_page(&mut page, &queries, &mut gauges, from..to, step, replays).await {
+                // Retry with half the period, and never grow beyond that again.
                 Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
                     steps /= 2;
-                    most_steps = steps;
+                    max_steps = steps;
                     continue;
                 }
                 Err(PrometheusError::Request(failure @ RequestFailure::TooLarge, why)) => {
@@ -150,11 +151,12 @@ impl PrometheusReader {
             skipped += page.skipped;
             // Size the next page so that it has about `SAMPLES_PER_PAGE` samples.
             steps = match page.fetched {
-                fetched if fetched < SAMPLES_PER_PAGE / 2 => most_steps.min(2 * steps),
+                fetched if fetched < SAMPLES_PER_PAGE / 2 => max_steps.min(2 * steps),
                 fetched if fetched > 2 * SAMPLES_PER_PAGE => steps.div_ceil(2),
                 _ => steps,
             };
             for recorded in page.into_steps() {
+                // The replay starts with the first sample, so that the time before it is not read as silence.
                 if replays.replayed.is_some() || !recorded.batch.is_empty() {
                     replays.feed(&recorded, step).map_err(config_error)?;
                 }
@@ -190,6 +192,8 @@ impl PrometheusReader {
         queries.into_iter().map(to_gauge).collect()
     }
 
+    /// Adds the raw samples of `queries` in `period` to `page`, and the values that a watcher would have
+    /// posted for `gauges`.
     async fn fill_page(
         &mut self,
         page: &mut SamplePage<'_>,
@@ -219,6 +223,7 @@ impl PrometheusReader {
                         }
                         other => other?,
                     };
+                // All gauges have the same times, so one request for the server's scrapes serves them all.
                 if scrapes.is_none() {
                     scrapes = Some(self.get(GaugeQuery::PATH, &parameters(&any_scrape), replays).await?);
                 }
@@ -259,10 +264,10 @@ impl PrometheusReader {
     ) -> Result<Vec<QueryResults>, PrometheusError> {
         let lookback = replays.file.parameters.longest_hold;
         let needs_ends = replays.geneses().iter().any(|genesis| genesis.rules.tracks_senders());
-        // Whole seconds work with every server.
-        let time = period.end.as_millis().div_ceil(1000);
+        // The times are rounded outwards to whole seconds, which every server accepts.
+        let end_seconds = period.end.as_millis().div_ceil(1000);
         let seconds = |millis: u64| format!("{}.{:03}", millis / 1000, millis % 1000);
-        let steps = format!(
+        let range_parameters = format!(
             "start={}&end={}&step={}&lookback_delta={}",
             seconds(period.start.as_millis()),
             seconds(period.end.as_millis()),
@@ -271,23 +276,27 @@ impl PrometheusReader {
         );
         let mut all = Vec::new();
         for query in queries {
-            let range = time + 1 - period.start.minus(query.lead(lookback)).as_millis() / 1000;
+            let range_seconds = end_seconds + 1 - period.start.minus(query.lead(lookback)).as_millis() / 1000;
             let mut results = QueryResults::default();
             for selector in &query.selectors {
-                let expression = format!("{selector}[{range}s]");
+                let expression = format!("{selector}[{range_seconds}s]");
                 results
                     .samples
-                    .extend(self.query("query", &expression, &format!("time={time}"), replays).await?);
+                    .extend(self.query("query", &expression, &format!("time={end_seconds}"), replays).await?);
             }
+            // Rules 4 use the markers that end a series. Raw samples omit them, so they take a second query.
             if needs_ends {
-                results.ends =
-                    self.query("query_range", &query.ended_series(lookback), &steps, replays).await?;
+                results.ends = self
+                    .query("query_range", &query.ended_series(lookback), &range_parameters, replays)
+                    .await?;
             }
             all.push(results);
         }
         Ok(all)
     }
 
+    /// Runs a query on `route`, and adds the server's warnings to the report. `times` has the URL parameters
+    /// for the time.
     async fn query(
         &mut self,
         route: &str,
@@ -303,6 +312,7 @@ impl PrometheusReader {
         Ok(response.data.result)
     }
 
+    /// Sends a request, and retries it with exponential backoff while the server is overloaded.
     async fn get<T: DeserializeOwned>(
         &mut self,
         path: &str,
@@ -347,6 +357,7 @@ impl PrometheusReader {
             let indicators = replays.file.indicators().filter(|indicator| indicator.selector.name == *metric);
             let statistics: Vec<_> = indicators.map(|indicator| indicator.statistic).collect();
             match find_exported_name(metric, &statistics, &names) {
+                // The right name was already requested, so the labels or the period must be wrong.
                 Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
                     "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
                      --since, --until, --map and --map-label",

@@ -72,6 +72,7 @@ impl Replays {
     pub fn finish(&mut self) -> [ReplayOutcome; 2] {
         self.warn_about_witnesses();
         let mut results = self.running.drain(..).map(ReplayWorker::finish);
+        // If no data arrived, no replay was started.
         let (file, charts) = results.next().unwrap_or_else(|| (ReplayOutcome::default(), self.charts.take()));
         let (mut baseline, _) = results.next().unwrap_or_default();
         self.charts = charts;
@@ -109,6 +110,8 @@ impl Replays {
         listed.map(|(what, names)| format!("{what}: {names}")).collect()
     }
 
+    /// Warns about policies that act in the replay, but would stay in shadow mode for lack of an independent
+    /// witness.
     fn warn_about_witnesses(&mut self) {
         let genesis = &self.file;
         for (declared, instances) in genesis.declarations() {
@@ -130,6 +133,7 @@ impl Replays {
     /// Runs both replays to the end of `step`, whose length is `length`.
     pub(crate) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), SettingsError> {
         let start = self.replayed.as_ref().map_or(step.end.minus(length), |replayed| replayed.start);
+        // The replays start with the first step, which determines their start time.
         if self.running.is_empty() {
             let create = |genesis| Replay::new(genesis, start, step.stored.is_some());
             let replays: Vec<_> = self.geneses().into_iter().map(create).collect::<Result<_, _>>()?;

@@ -88,17 +88,17 @@ pub fn score_to_csv(
     let mut findings = 0;
     let mut write = |row: [&str; 3]| table.write_record(row).expect("writing to memory cannot fail");
     write(["timestamp", "anomaly_score", "finding"]);
-    let counted = series_table::parse_csv_samples(&bytes, |written, sample| {
+    let counted = series_table::parse_csv_samples(&bytes, |timestamp_text, sample| {
         let verdict = sample.map_or(DetectorVerdict::QUIET, |sample| detector.observe(sample));
         if let Some(sample) = sample {
             on_sample(sample, &verdict);
         }
         findings += usize::from(verdict.finding.is_some());
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
-        write([written, &verdict.score.to_string(), &finding.unwrap_or_default()]);
+        write([timestamp_text, &verdict.score.to_string(), &finding.unwrap_or_default()]);
     });
     let counted = counted.map_err(|error| ScoringError::Invalid(input.to_owned(), error))?;
-    let done = ScoringSummary {
+    let summary = ScoringSummary {
         recording: input.to_owned(),
         detector: method.name(),
         rows: counted.rows,
@@ -107,7 +107,7 @@ pub fn score_to_csv(
         older: counted.older,
         learned_from: method.warm_up_samples(),
     };
-    Ok((table.into_inner().expect("writing to memory cannot fail"), done))
+    Ok((table.into_inner().expect("writing to memory cannot fail"), summary))
 }
 
 /// Scores every recording in `directory` into a file of the same name in `out`. Returns the result for each,
@@ -122,17 +122,19 @@ pub fn score_directory(
     let inputs = list_recordings(directory, out)?;
     fs::create_dir_all(out).map_err(cannot("create the directory", out.display()))?;
     let score = |input: &Path, result: &Path| {
-        let (table, done) = score_to_csv(method, detector.clone(), input, |_, _| {})?;
+        let (table, summary) = score_to_csv(method, detector.clone(), input, |_, _| {})?;
         fs::write(result, table).map_err(cannot("write", result.display()))?;
-        Ok(done)
+        Ok(summary)
     };
-    let score_share = |first: usize| {
-        let share = inputs.iter().skip(first).step_by(threads);
-        Vec::from_iter(share.map(|(result, input)| (result, score(input, result))))
+    // Each thread takes every nth recording, starting at `first`.
+    let score_every_nth = |first: usize| {
+        let assigned = inputs.iter().skip(first).step_by(threads);
+        Vec::from_iter(assigned.map(|(result, input)| (result, score(input, result))))
     };
     let results: BTreeMap<_, _> = thread::scope(|scope| {
-        let shares = 0..threads.min(inputs.len());
-        let started: Vec<_> = shares.map(|first| scope.spawn(move || score_share(first))).collect();
+        let first_indexes = 0..threads.min(inputs.len());
+        let started: Vec<_> =
+            first_indexes.map(|first| scope.spawn(move || score_every_nth(first))).collect();
         started
             .into_iter()
             .flat_map(|thread| thread.join().expect("no recording makes a detector panic"))

@@ -38,6 +38,8 @@ impl Default for RecordingChart {
 }
 
 impl RecordingChart {
+    /// Adds a sample. Consecutive findings form one incident, and incidents beyond the limit are only
+    /// counted.
     pub fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
         self.series.push(sample.at, Interval::point(sample.value));
         self.end = sample.at;
@@ -45,6 +47,7 @@ impl RecordingChart {
         let Some(finding) = verdict.finding else { return };
         let is_full = self.incidents.len() == MAX_INCIDENTS;
         match self.incidents.last_mut() {
+            // Once incidents are omitted, the current one is not the last in the list, so nothing is added.
             Some((_, samples)) if was_in_incident => *samples += usize::from(self.omitted == 0),
             _ if is_full => self.omitted += 1,
             _ => self.incidents.push((

@@ -32,7 +32,8 @@ pub fn parse_csv_samples(
     let mut newest_line = table.header_line();
     for row in table.rows() {
         let row = row?;
-        let (written, at) = row.parse_time()?;
+        let (timestamp_text, at) = row.parse_time()?;
+        // A detector needs times that never decrease, so an older row gets the newest time so far.
         if at < newest {
             counted.older += 1;
         } else {
@@ -48,20 +49,21 @@ pub fn parse_csv_samples(
         let sample = value.transpose()?.map(|value| SeriesSample { at: newest, value });
         counted.rows += 1;
         counted.empty += usize::from(sample.is_none());
-        each(&written, sample);
+        each(&timestamp_text, sample);
     }
-    let wrong = |line, why| Err(TableError { line, column: None, why });
+    let line_error = |line, why| Err(TableError { line, column: None, why });
     let RowCounts { rows, empty, older } = counted;
     if rows == empty {
         let why = "there are no samples; at least one row with a value must follow the header";
-        return wrong(table.header_line(), why.to_owned());
+        return line_error(table.header_line(), why.to_owned());
     }
+    // If most rows are out of order, the file is unsorted or one timestamp is far in the future.
     if older * 2 > rows {
         let why = format!(
             "{older} of {rows} rows are older than this one but come after it; sort the file by time, \
              or correct this timestamp"
         );
-        return wrong(newest_line, why);
+        return line_error(newest_line, why);
     }
     Ok(counted)
 }

@@ -25,6 +25,7 @@ pub enum Side {
 /// them.
 #[must_use]
 pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side, ReplayEvent)> {
+    // Only events with the same subject can match. The number orders the events of one moment.
     let subject = |event: &ReplayEvent| match &event.kind {
         ReplayEventKind::Cleared => (0, event.policy.clone()),
         ReplayEventKind::Fired => (1, event.policy.clone()),
@@ -38,6 +39,7 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
     let mut timeline = Vec::new();
     for mut event in file {
         let others = unmatched.entry(subject(&event)).or_default();
+        // Cooldowns have a jitter, so plans match if they are at most one cooldown apart.
         let earliest = event.at_ms.minus(event.cooldown);
         let latest = event.at_ms.plus(event.cooldown);
         let too_old = others.partition_point(|other| other.at_ms < earliest);
@@ -60,6 +62,7 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
         timeline.push((side, event));
     }
     timeline.extend(unmatched.into_values().flatten().map(|other| (Side::Baseline, other)));
+    // As in a diff, the baseline's event comes before the one that replaces it.
     timeline.sort_by_cached_key(|(side, event)| (event.at_ms, subject(event), *side != Side::Baseline));
     timeline
 }

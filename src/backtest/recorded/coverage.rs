@@ -40,6 +40,7 @@ impl Coverage {
     /// Notes that a series has samples in each of these periods. Periods must be in time order.
     pub(super) fn record(&mut self, key: &SeriesKey, periods: &[(UnixMillis, UnixMillis)]) {
         let Some(&(first, _)) = periods.first() else { return };
+        // `entry` would clone the key on every call.
         if !self.0.contains_key(key) {
             self.0.insert(key.clone(), RecordedPeriod { first, last: first, longest_gap: Millis::ZERO });
         }
@@ -64,6 +65,7 @@ impl Coverage {
     #[must_use]
     pub fn by_selector<'a>(&self, genesis: &'a Genesis) -> Vec<SelectorCoverage<'a>> {
         let lookup = SeriesLookup::new(genesis.rules, &self.0);
+        // A policy with a calendar as its condition reads no metric.
         let selectors: BTreeSet<&Selector> = genesis
             .policies
             .iter()

@@ -54,6 +54,7 @@ impl ReplayMonitor {
     pub fn feed(&mut self, step: &RecordedStep, pass: &mut dyn FnMut(ReplayInput)) {
         self.end = step.end;
         pass(ReplayInput::Step(step.end));
+        // The samples arrive in the last millisecond of their step, so their window is still open.
         let now = step.end.minus(Millis::new(1));
         self.run_until(now, pass);
         if let Some(refused) = self.monitor.ingest(&step.batch, now).describe_refused_points() {
@@ -69,10 +70,11 @@ impl ReplayMonitor {
         self.run_until(self.end.plus(self.parameters.deadline), pass);
     }
 
+    /// Closes and passes on each window that is due by `until`, and then lets the loop run to that time.
     fn run_until(&mut self, until: UnixMillis, pass: &mut dyn FnMut(ReplayInput)) {
         while self.next_tick <= until {
             while let Some(window) = self.schedule.take_due_window(self.next_tick) {
-                // Otherwise all windows of a long gap in the recording would be in memory at once.
+                // The loop catches up first. Otherwise all windows of a long gap would be in memory at once.
                 pass(ReplayInput::RunUntil(self.next_tick.minus(Millis::new(1))));
                 pass(ReplayInput::Window(Box::new(self.close(window))));
             }
@@ -81,6 +83,7 @@ impl ReplayMonitor {
         pass(ReplayInput::RunUntil(until));
     }
 
+    /// Closes a window. If a cluster's history is replayed, the stored statistics replace the monitor's.
     fn close(&mut self, window: WindowIndex) -> WindowResult {
         let mut closed = self.monitor.close(window).expect("windows are closed once, in order");
         match self.stored.as_mut().map(|stored| stored.remove(&window)) {

@@ -104,6 +104,7 @@ impl<'a> SamplePage<'a> {
 
     /// Adds the results of all range selectors of `query`.
     pub fn add(&mut self, query: &MetricQuery, results: &[RangeSeries], coverage: &mut Coverage) {
+        // A histogram's buckets and its sum are separate series, so they are first joined by scrape time.
         let mut histograms: BTreeMap<(SeriesKey, SenderId), BTreeMap<UnixMillis, HistogramScrape>> =
             BTreeMap::new();
         for series in results {
@@ -131,7 +132,9 @@ impl<'a> SamplePage<'a> {
                     let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
                     for sample in samples {
                         let scrape = scrapes.entry(sample.at).or_default();
-                        // A count that is not finite makes the scrape inconsistent, and such a sum makes it incomplete.
+                        // A series with a bound is a bucket, and one without is the sum. An invalid count
+                        // becomes zero, which makes the scrape inconsistent. An invalid sum is left out,
+                        // which makes it incomplete.
                         let value = level(sample).or(bound.map(|_| Quantity::ZERO));
                         if let Some(value) = value {
                             scrape.add(bound, value);
@@ -180,8 +183,9 @@ impl<'a> SamplePage<'a> {
         }
     }
 
-    /// Adds the results of [`MetricQuery::ended_series`] at the page's start and the end of each step. Add the queries in their order.
-    /// `grace` is how long a window stays open after its end.
+    /// Adds an end marker for each series that [`MetricQuery::ended_series`] returns at the page's start or
+    /// the end of a step. The queries must be added in their order, scrapes first. `grace` is how long a
+    /// window stays open after its end.
     pub fn add_ends(&mut self, query: &MetricQuery, results: &[RangeSeries], grace: Millis) {
         for series in results {
             let Some(key) = self.series_key(query, series) else { continue };
@@ -194,6 +198,8 @@ impl<'a> SamplePage<'a> {
                     MetricType::Counter => MetricKind::RisingSum,
                     MetricType::Histogram => MetricKind::Histogram,
                     MetricType::Scrape => {
+                        // The markers of a target that is gone would reach a replica only after the window
+                        // closed.
                         if self.marker_arrival(&target, *end) >= Some(end.plus(grace)) {
                             self.markers_in_flight.insert((target, *end));
                         }
@@ -225,11 +231,13 @@ impl<'a> SamplePage<'a> {
         query.series_key(&series.metric).filter(|key| is_scrape || self.selection.is_read_by_selector(key))
     }
 
+    /// Adds the samples of the series `up` as the scrapes of one target, and remembers their times.
     fn add_scrapes(&mut self, query: &MetricQuery, key: &SeriesKey, up: &RangeSeries) {
         let labels = Vec::from_iter(key.attributes.values().map(ToString::to_string));
+        let is_one_process = false;
         let role = PointRole::Scraped {
-            labels: SenderId::new(labels, false),
-            server: SenderId::new(up.target(query), false),
+            labels: SenderId::new(labels, is_one_process),
+            server: SenderId::new(up.target(query), is_one_process),
         };
         let context = PointContext::new(up.sender(), role);
         for sample in &up.values {
@@ -239,6 +247,7 @@ impl<'a> SamplePage<'a> {
         self.scrapes.insert(up.target(query), up.values.iter().map(|sample| sample.at).collect());
     }
 
+    /// Adds the samples of one series that lie in this page. A sample without a value is counted as skipped.
     fn add_series(
         &mut self,
         key: &SeriesKey,
@@ -251,6 +260,7 @@ impl<'a> SamplePage<'a> {
         let mut periods = Vec::new();
         for (at, measure) in samples {
             match measure {
+                // The queries of pages overlap, and another page has this sample.
                 _ if self.batch_at(at).is_none() => {}
                 Some(measure) => {
                     self.push(key, context, kind, at, measure);

@@ -59,6 +59,7 @@ impl StoredStatistics {
         let mut series = BTreeMap::new();
         for (key, statistics) in self.series {
             let Some(summary) = rebuild_summary(&statistics) else { continue };
+            // The monitor gets one sample per series, only to track intervals. `stored` has the real values.
             let (kind, measure) = match (&summary, statistics.get(&Statistic::Increase)) {
                 (SeriesSummary::Level { last, .. }, _) => (MetricKind::Gauge, SampleValue::Level(*last)),
                 (_, increase) => {
@@ -74,6 +75,7 @@ impl StoredStatistics {
             series.insert(key, summary);
         }
         let mut missed = self.missed;
+        // The history does not record which series was unknown, so any that is missing may have been lost.
         if self.has_unknown {
             missed.extend(coverage.sources_behind(end).into_iter().map(ToString::to_string));
         }
@@ -87,7 +89,8 @@ impl StoredSummary {
     pub(crate) fn apply(mut self, rules: Rules, summary: &mut WindowSummary, unseen: &mut UnseenSources) {
         for (key, own) in &mut summary.series {
             let Some(stored) = self.series.remove(key) else { continue };
-            // Under rules 4, the monitor's summary also states the export interval.
+            // Under rules 4, the monitor's summary is `Combined` and has the export interval, so only its
+            // value is replaced. Its increase is already the stored one.
             match (&mut *own, stored) {
                 (SeriesSummary::Combined(_), SeriesSummary::Increase { .. }) => {}
                 (SeriesSummary::Combined(series), SeriesSummary::Level { last, min, max, sum, samples }) => {
@@ -103,6 +106,7 @@ impl StoredSummary {
                 }
                 (_, stored) => *own = stored,
             }
+            // Earlier rules report only exponential buckets.
             if let SeriesSummary::Distribution { buckets, .. } = own
                 && !rules.quantiles_are_intervals()
             {
@@ -112,6 +116,8 @@ impl StoredSummary {
         // The database stores the losses only as the phrases of `MissedSources::names`.
         for phrase in &self.missed {
             let silent = phrase.strip_prefix("whether ").and_then(|rest| rest.strip_suffix(" is silent"));
+            // `unheard` means that a source's silence is unproven, and `sources` that its samples may be
+            // lost. A phrase that cannot be parsed puts every source in doubt.
             match SourceId::new(silent.unwrap_or(phrase)) {
                 _ if phrase.ends_with("no policy names") => unseen.unheard_others = true,
                 _ if silent == Some("any source") || phrase.ends_with("are silent") => unseen.anything = true,
@@ -145,6 +151,7 @@ pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
 pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) -> Vec<(&'a Policy, String)> {
     let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
     let explain = |indicator: &Indicator| {
+        // A mean or a quantile over several series cannot be computed from that of each series.
         let (lacks, of_histograms) = match (indicator.combine, indicator.statistic) {
             (SeriesAggregation::Sum, Statistic::Mean) => ("the sample counts of gauges", false),
             (SeriesAggregation::Sum, statistic) if statistic.quantile().is_some() => {
@@ -152,6 +159,7 @@ pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) ->
             }
             _ => return None,
         };
+        // Of these series, only histograms have an increase. Their mean can be weighted by it.
         let mut affected = lookup.matching_values(&indicator.selector).filter(|statistics| {
             statistics.contains_key(&indicator.statistic)
                 && statistics.contains_key(&Statistic::Increase) == of_histograms
@@ -182,12 +190,14 @@ pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) ->
 /// policy reads.
 fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
     let median = |statistic| statistics.get(&statistic).map(|value| value.median);
+    // A series without an increase is a gauge.
     let Some(increase) = median(Statistic::Increase) else {
         let last = median(Statistic::Last)?;
         let [min, max, sum] = [Statistic::Min, Statistic::Max, Statistic::Mean]
             .map(|statistic| median(statistic).unwrap_or(last));
         return Some(SeriesSummary::Level { last, min, max, sum, samples: 1 });
     };
+    // A histogram with events has further statistics. A counter has only its increase.
     let count = increase.to_i64().filter(|count| *count > 0 && statistics.len() > 1);
     Some(match count {
         None => SeriesSummary::Increase { increase, samples: 1 },
@@ -207,6 +217,7 @@ fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
     let mut buckets = Buckets::default();
     let mut placed = 0;
     while let Some((thousandths, range)) = quantiles.next() {
+        // Each quantile gets one bucket, filled up to its rank. The last one takes all remaining values.
         let rank = if quantiles.peek().is_some() {
             count.saturating_mul(thousandths).div_ceil(1_000)
         } else {

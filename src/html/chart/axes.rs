@@ -48,13 +48,15 @@ impl TimeAxis {
         at.since(self.period.start).as_millis() / self.length_ms.div_ceil(count)
     }
 
+    /// Draws the axis with ticks at round times.
     pub(super) fn render(&self) -> Markup {
-        let least = self.length_ms / MAX_TIME_TICKS;
-        let step = TICK_SECONDS.iter().map(|seconds| seconds * 1000).find(|step| *step > least);
-        let step = step.unwrap_or((least / 86_400_000 + 1) * 86_400_000);
+        let min_step_ms = self.length_ms / MAX_TIME_TICKS;
+        let step = TICK_SECONDS.iter().map(|seconds| seconds * 1000).find(|step| *step > min_step_ms);
+        // Longer periods use a whole number of days.
+        let step = step.unwrap_or((min_step_ms / 86_400_000 + 1) * 86_400_000);
         let ticks = self.period.start.as_millis().div_ceil(step)..=self.period.end.as_millis() / step;
         // The parts of `2026-03-01 03:00:00 UTC` that differ between ticks.
-        let shown = match step {
+        let label_range = match step {
             ..60_000 => 11..19,
             60_000..43_200_000 => 11..16,
             43_200_000..86_400_000 => 5..16,
@@ -66,7 +68,7 @@ impl TimeAxis {
                 @for tick in ticks {
                     @let at = UnixMillis::new(tick * step);
                     line.axis x1=(self.percent(at)) x2=(self.percent(at)) y1="0" y2="4" {}
-                    text.odd[tick % 2 == 1] x=(self.percent(at)) y="16" { (format_date(at).get(shown.clone()).unwrap_or_default()) }
+                    text.odd[tick % 2 == 1] x=(self.percent(at)) y="16" { (format_date(at).get(label_range.clone()).unwrap_or_default()) }
                 }
             }
         }
@@ -98,6 +100,7 @@ impl ValueAxis {
         let step =
             round_numbers.find(|step| *step >= smallest_step && step * 4.0 >= high - low).unwrap_or(1.0);
         let bottom = (low / step).floor() * step;
+        // Rounding the bottom down can make the axis need more than four steps.
         let steps = (1..6).find(|count| bottom + f64::from(*count) * step >= high).unwrap_or(6);
         Self { bottom, step, steps, height }
     }
@@ -131,6 +134,7 @@ pub(super) fn format_value(value: f64) -> String {
         return format!("{value:.1e}");
     }
     let units = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k")];
+    // A number below 10,000 fits into four digits without a suffix.
     let (unit, suffix) =
         units.into_iter().find(|(unit, _)| size >= *unit && size >= 1e4).unwrap_or((1.0, ""));
     let decimals = [1e3, 1e2, 1e1].iter().filter(|limit| size / unit < **limit).count();

@@ -15,7 +15,14 @@ const TOOLTIPS: u64 = 100;
 /// The pixels that a threshold's label needs.
 const LABEL_HEIGHT: f64 = 14.0;
 
-pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis, rules: &Markup) -> Markup {
+/// Draws the readings as a line within a band, with thresholds and tooltips. `mark_lines` are drawn across
+/// the plot.
+pub(super) fn render(
+    points: &[Point],
+    thresholds: &[Threshold],
+    time: &TimeAxis,
+    mark_lines: &Markup,
+) -> Markup {
     let Some(last) = points.last() else {
         return html! { p.empty { "No readings in this period." } };
     };
@@ -37,16 +44,18 @@ pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis
     }
     let paths = html! { path.interval d=(band) {} path.reading d=(line) {} };
     let overlay = html! {
-        (rules)
+        (mark_lines)
         @for (index, threshold) in thresholds.iter().enumerate() {
             @let is_newest = index + 1 == thresholds.len();
+            // An earlier threshold is labelled only if it spans a fifth of the width, which its label needs.
             @let has_labels = is_newest || time.width(&threshold.period) >= 20.0;
             (render_threshold(threshold, has_labels, time, &axis))
         }
+        // Each strip's tooltip describes its highest point. A question mark flags a missing bound.
         @for strip in points.chunk_by(|one, next| time.slot(one.at, TOOLTIPS) == time.slot(next.at, TOOLTIPS)) {
             @let point = strip.iter().max_by(|one, other| one.median.total_cmp(&other.median)).unwrap_or(last);
-            @if let Some(open) = strip.iter().find(|point| !point.is_bounded()) {
-                text.unbounded x=(time.percent(open.at)) y=(format!("{:.1}", axis.y(open.median) - 5.0)) { "?" }
+            @if let Some(unbounded_point) = strip.iter().find(|point| !point.is_bounded()) {
+                text.unbounded x=(time.percent(unbounded_point.at)) y=(format!("{:.1}", axis.y(unbounded_point.median) - 5.0)) { "?" }
             }
             rect.strip x={ (time.slot(point.at, TOOLTIPS).min(TOOLTIPS - 1)) "%" } width="1%" height="100%" {
                 title { (describe_point(point)) }
@@ -74,7 +83,8 @@ fn append_path<'a>(
     }
 }
 
-/// A missing bound gets a mark instead of a band, which would look like a spike.
+/// Returns a point on the band's edge. A missing bound is drawn at the median, because it would look like a
+/// spike.
 fn edge(point: &Point, bound: f64) -> (&Point, f64) {
     (point, if bound.is_finite() { bound } else { point.median })
 }
@@ -88,6 +98,8 @@ fn runs(points: &[Point]) -> impl Iterator<Item = &[Point]> {
     points.chunk_by(move |one, next| next.at.since(one.at).as_millis() <= usual.saturating_add(usual / 2))
 }
 
+/// Draws the lines at which the symptom starts and ends. The second has a label only if it does not overlap
+/// the first.
 fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Markup {
     let Threshold { period, starts_at, ends_at } = threshold;
     let starts_y = axis.y(*starts_at);
@@ -101,6 +113,7 @@ fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, ax
             @let position = format!("{y:.1}");
             line.threshold.(class) x1=(time.percent(period.start)) x2=(time.percent(period.end)) y1=(position) y2=(position) {}
             @if has_labels && has_space {
+                // Near the right edge, the label is right-aligned so that it is not cut off.
                 @let is_late = time.width(&(period.start..time.period.end)) < 20.0;
                 @let x = if is_late { "100%".to_owned() } else { time.percent(period.start) };
                 @let dx = if is_late { 0 } else { 12 };
@@ -114,6 +127,7 @@ fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, ax
 
 fn describe_point(Point { at, low, median, high }: &Point) -> String {
     let range = match (low.is_finite(), high.is_finite()) {
+        // An exact value has no range.
         _ if low >= high => String::new(),
         (true, true) => format!(" ({} to {})", format_value(*low), format_value(*high)),
         (true, false) => format!(" (at least {})", format_value(*low)),

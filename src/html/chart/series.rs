@@ -51,6 +51,8 @@ impl Series {
         }
     }
 
+    /// Appends a point that stands for `added` readings, or merges it into the last point if both lie in the
+    /// same step.
     fn merge(&mut self, new: Point, added: f64) {
         let step = |point: &Point| point.at.as_millis() / self.step_ms;
         match self.points.last_mut() {

@@ -10,7 +10,8 @@ use quorate_types::UnixMillis;
 
 const HEIGHT: f64 = 90.0;
 
-pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rules: &Markup) -> Markup {
+/// Draws each state until the next one starts. `mark_lines` are drawn across a plot of numbers.
+pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, mark_lines: &Markup) -> Markup {
     let mut states = states.to_vec();
     states.dedup_by_key(|(_, state)| *state);
     let ends = states.iter().skip(1).map(|(at, _)| *at).chain([time.period.end]);
@@ -22,9 +23,11 @@ pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rul
     let description = format!("The state was last {last}");
     let tooltip = |at, state| format!("{state} from {}", format_date(at));
     let width = |span: &Range<UnixMillis>| format!("{:.2}%", time.width(span));
+    // A span below 0.1% of the width is about one pixel or less.
     let visible = || spans.iter().enumerate().filter(|(_, (span, _))| time.width(span) >= 0.1);
     let numbers: Option<Vec<f64>> =
         spans.iter().map(|(_, state)| state.numeric_value().map(f64::from)).collect();
+    // States without a number, such as paused, are drawn as labelled bands.
     let Some(numbers) = numbers else {
         return html! {
             svg.plot height="26" role="img" aria-label=(description) {
@@ -43,7 +46,7 @@ pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rul
     });
     let path = format!("M{}", Vec::from_iter(steps).join("L"));
     let overlay = html! {
-        (rules)
+        (mark_lines)
         @for (_, (span, state)) in visible() {
             rect.strip x=(time.percent(span.start)) width=(width(span)) height="100%" { title { (tooltip(span.start, state)) } }
         }

@@ -107,6 +107,7 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
         known.selectors.push(selector);
         known.statistics.insert(*statistic);
     }
+    // A mapping for an attribute that no policy uses is most likely a typing error.
     let is_selected = |name: &str| reads.iter().any(|(selector, _)| selector.attributes.contains_key(name));
     if let Some((attribute, _)) = mapping.labels.iter().find(|(attribute, _)| !is_selected(attribute)) {
         return Err(MappingError::UnknownAttribute(attribute.clone()));
@@ -117,9 +118,10 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
             return Err(MappingError::Duplicate(name.clone()));
         }
     }
+    // Each mapped source gets a query of its own. The other sources of a metric share one.
     let mut queries = Vec::new();
     for (metric, sources) in usage {
-        let mut rest = MetricUsage::default();
+        let mut unmapped = MetricUsage::default();
         let mut mapped_sources = Vec::new();
         for (source, usage) in sources {
             if let Some((name, matchers)) = mapped.get(&(metric, source)) {
@@ -128,16 +130,16 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
                 queries.push(MetricQuery { source: source.cloned(), ..query });
                 mapped_sources.extend(source.cloned());
             } else {
-                rest.selectors.extend(usage.selectors);
-                rest.statistics.extend(usage.statistics);
+                unmapped.selectors.extend(usage.selectors);
+                unmapped.statistics.extend(usage.statistics);
             }
         }
-        if !rest.selectors.is_empty() {
-            let source = rest.common_source();
+        if !unmapped.selectors.is_empty() {
+            let source = unmapped.common_source();
             let job = source.map(|source| format!("job={}", quote(source.as_str())));
             queries.push(MetricQuery {
                 mapped_sources,
-                ..MetricQuery::new(&rest, metric, Vec::from_iter(job), mapping)?
+                ..MetricQuery::new(&unmapped, metric, Vec::from_iter(job), mapping)?
             });
         }
     }
@@ -147,6 +149,7 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
     for query in &mut queries {
         query.ha_labels.clone_from(&ha_labels);
     }
+    // The map keeps one query of `up` for each source and selector.
     let mut scrapes = BTreeMap::new();
     if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
         scrapes.extend(
@@ -156,6 +159,8 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
     Ok(scrapes.into_values().chain(queries).collect())
 }
 
+/// Iterates over all that the policies read: their indicators, and the other two series of each conservation
+/// check.
 fn list_reads(genesis: &Genesis) -> impl Iterator<Item = (&Selector, Statistic)> {
     let balances = genesis.policies.iter().filter_map(|policy| {
         let Condition::Conservation { outflow, stock, .. } = &policy.condition else { return None };
@@ -202,6 +207,8 @@ impl MetricQuery {
         self.only_source.as_ref() == Some(source)
     }
 
+    /// Builds the query for the Prometheus metric `name`. It extends the label `matchers` by the attributes
+    /// that all selectors in `usage` share.
     fn new(
         usage: &MetricUsage<'_>,
         name: &str,
@@ -216,6 +223,7 @@ impl MetricQuery {
             let mapped =
                 mapping.labels.iter().find(|(name, _)| name == attribute).map(|(_, label)| label.clone());
             let label = mapped.clone().unwrap_or_else(|| to_classic_name(attribute));
+            // A name with other characters, such as dots, may be stored unchanged or with underscores.
             let spelling = mapped.as_ref().unwrap_or(attribute);
             let is_name_certain = to_classic_name(spelling) == *spelling;
             // The server filters by a label only if all policies agree on its value, and its name is certain.
@@ -236,7 +244,8 @@ impl MetricQuery {
             }
         };
         let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
-        // The other labels may be those of the metric, which `up` lacks.
+        // `up` is selected only by `job`, because it lacks the metric's own labels. The two quotes show that
+        // the split at commas has not cut the value.
         let is_job = |matcher: &&str| matcher.starts_with("job=") && matcher.matches('"').count() == 2;
         let job = matchers.split(',').map(str::trim).find(is_job).unwrap_or_default();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
@@ -282,10 +291,12 @@ impl MetricQuery {
     /// Returns the series that a result with these labels stands for.
     pub(super) fn series_key(&self, labels: &BTreeMap<String, String>) -> Option<SeriesKey> {
         let job = || SourceId::new(labels.get("job").map_or("unknown_service", String::as_str)).ok();
+        // A source that is mapped to another query must not also come from this one.
         let source =
             self.source.clone().or_else(|| job().filter(|job| !self.mapped_sources.contains(job)))?;
         let is_attribute = |label: &str| match label {
             "__name__" => false,
+            // `job` is the source, unless the mapping has fixed one.
             "job" => self.source.is_some(),
             "le" => self.metric_type != MetricType::Histogram,
             _ => !self.ha_labels.iter().any(|name| name == label),
@@ -327,11 +338,13 @@ impl MetricUsage<'_> {
 /// Infers a metric's type from how the policies read it, and else from its Prometheus name.
 fn infer_type(statistics: &[Statistic], name: &str, name_in_policies: &str) -> MetricType {
     let has_suffix = ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
+    // A mean implies a histogram only if the user has mapped the metric to a `_bucket` series.
     if statistics.iter().any(|statistic| statistic.quantile().is_some())
         || (name.ends_with("_bucket") && statistics.contains(&Statistic::Mean) && name != name_in_policies)
     {
         MetricType::Histogram
     } else if statistics.contains(&Statistic::Increase) && (statistics.len() == 1 || has_suffix) {
+        // A metric that is also read in other ways is a counter only if its name suggests that.
         MetricType::Counter
     } else {
         MetricType::Gauge
