@@ -33,8 +33,8 @@ impl Cycle {
         let newest = self.signing_records.newest_conduct_counts();
         let has_peers = self.committee.size().replicas() > 1;
         let is_already_signed = newest.is_some_and(|(newest, _)| window <= *newest);
-        // Sign nothing if the cluster does not track conduct, has no other replica, or has this window's
-        // statement.
+        // Sign nothing if conduct is not tracked, there is no other replica, or this one has already signed
+        // for this window or a later one.
         if self.state.conduct().is_none() || !has_peers || is_already_signed {
             return;
         }

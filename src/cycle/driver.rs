@@ -281,8 +281,8 @@ impl CycleDriver {
                 return Some(DriverOutput::CloseWindow(window));
             }
             self.tick = None;
-            // A signed time cannot be withdrawn, so nothing is signed while the clock or the journal is in
-            // doubt.
+            // A signed time cannot be withdrawn, so no clock reading or confirmation is signed while the
+            // clock or the journal is in doubt.
             if self.may_sign_time(now) {
                 self.cycle.run_periodic_work(now);
             } else {

@@ -368,7 +368,7 @@ impl Governance {
                 return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
             }
         }
-        // A brake's policies follow the schedule of their goal, and cannot have their own.
+        // A brake has no schedule of its own. It engages on its goal's, and can always be released.
         let has_own_action = |name: &&String| {
             policies.iter().any(|policy| {
                 policy.name == **name

@@ -151,7 +151,7 @@ impl FromStr for Quantity {
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        // A quantity holds less than 1e29, with nine decimal places.
+        // With at most 29 whole digits and nine decimal places, the value fits.
         if !is_digits(whole) || !is_digits(fraction) || whole.len() > 29 || fraction.len() > 9 {
             return Err(refused());
         }

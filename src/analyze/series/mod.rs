@@ -271,7 +271,7 @@ impl SeriesDetector {
             Self::Limit(detector) => detector.handle_gap(),
             Self::Auto(detector) => detector.handle_gap(),
             Self::Stall(detector) | Self::Frozen(detector) => detector.handle_gap(),
-            // These detectors keep no start time between samples that a gap would invalidate.
+            // A gap does not reset these detectors.
             Self::Novelty(_)
             | Self::Holt(_)
             | Self::Range(_)

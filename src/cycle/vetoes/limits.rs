@@ -115,8 +115,8 @@ impl<'a> SharedLimits<'a> {
     /// Returns whether the cap of `template` applies to this author.
     fn binds(&self, template: &Template, source: PlanSource<'_>) -> bool {
         let PlanSource::Policy(policy) = source else {
-            // Every cap applies to a proposal, even that of a template in shadow mode, which may exist only
-            // to guide a proposer (PLAN-44).
+            // Every cap applies to a proposer's pause, even that of a template in shadow mode, which may
+            // exist only to guide a proposer (PLAN-44).
             return true;
         };
         match self.genesis.template_for_policy(policy).filter(|own| own.policy.acts_on_each_target()) {

@@ -447,7 +447,7 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs
         return AgentStep::Wait(IdleReason::Stale);
     }
 
-    // AGENT-3: under rules 3, whose heads name a roster, the agent undoes nothing that a person may have done.
+    // AGENT-3: from rules 3 on, heads name a roster, and the agent undoes nothing that a person may have done.
     let respects_manual_changes = head.is_some_and(|head| head.roster.is_some());
     let was_found_paused = accepted.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
