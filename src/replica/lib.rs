@@ -198,8 +198,10 @@ impl Replica {
 /// Locks the data directory, so that a second process cannot change the stored pages before it finds the
 /// journal locked. Returns `None` if locking fails for another reason, which opening the journal reports.
 fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
-    let directory = fs::create_dir_all(path).and_then(|()| fs::File::open(path));
-    match directory.and_then(|directory| FileLock::try_acquire(&directory)) {
+    // `quorate token` waits for a lock on the directory of the tokens file, which may be this one.
+    let open_lock_file = |()| fs::File::options().create(true).append(true).open(path.join("replica.lock"));
+    let file = fs::create_dir_all(path).and_then(open_lock_file);
+    match file.and_then(|file| FileLock::try_acquire(&file)) {
         // Another process holds the lock.
         Ok(None) => Err(StartError::Folder(FileDiskError::InUse { path: path.to_owned() }).into()),
         Ok(lock) => Ok(lock),
