@@ -65,15 +65,30 @@ impl TutorialShell {
     }
 }
 
-/// Masks the words that differ between runs: those with a digit, except for numbers of slots.
+/// Masks the words that differ between runs, such as times, digests and heights. Other numbers are compared.
 fn without_variable_words(line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let is_fixed = |index: usize, word: &str| {
-        !word.contains(|c: char| c.is_ascii_digit()) && !word.contains("..")
-            || words.get(index + 1).is_some_and(|next| next.starts_with("slots"))
-    };
-    let masked = words.iter().enumerate().map(|(index, word)| if is_fixed(index, word) { word } else { "#" });
-    Vec::from_iter(masked).join(" ")
+    let mut masked = Vec::new();
+    for (index, word) in words.iter().copied().enumerate() {
+        let before = words[..index].last().copied().unwrap_or_default();
+        let after = words.get(index + 1).copied().unwrap_or_default();
+        let varies = match word.trim_end_matches([',', ':', ';']).parse::<u64>() {
+            // Either a quorum or all four replicas have signed.
+            Ok(3 | 4) if before == "by" => true,
+            // These depend on how long the cluster has run.
+            Ok(_) => ["plan", "cycle"].contains(&before) || ["ms", "regretted"].contains(&after),
+            Err(_) => word.contains(|c: char| c.is_ascii_digit()) || word.contains(".."),
+        };
+        masked.push(if varies { "#" } else { word });
+    }
+    masked.join(" ")
+}
+
+#[test]
+fn a_wrong_count_is_not_masked() {
+    let shown = "01:07:56 plan 4 is signed by 3 of 4 replicas";
+    assert_eq!(first_missing_line(shown, "02:00:00 plan 9 is signed by 4 of 4 replicas"), None);
+    assert_eq!(first_missing_line(shown, "01:07:56 plan 4 is signed by 0 of 4 replicas"), Some(shown));
 }
 
 /// Returns the first line of `shown` that `output` lacks.
