@@ -113,9 +113,11 @@ impl RelayEndpoint {
                     tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
                 }
                 match &mut answer {
+                    // The body is queued, or `ingest` has already recorded its loss.
                     RelayResponse::Taken(..) | RelayResponse::Events(..) | RelayResponse::Unwritable(..) => {
                         loss_guard.disarm();
                     }
+                    // A refused lineage request can hide hazards, so the response includes a warning.
                     RelayResponse::Refused(_, _, why)
                         if lineage::may_hold_events(protocol, extensions.get()) =>
                     {
@@ -151,6 +153,7 @@ impl RelayEndpoint {
         }
     }
 
+    /// Reads, decodes and authorizes a request body, and then makes it durable in the queue.
     async fn ingest(
         &self,
         protocol: IngestProtocol,
@@ -161,7 +164,7 @@ impl RelayEndpoint {
     ) -> RelayResponse {
         let encoding = content_encoding(headers);
         let tenant = extensions.get();
-        let read = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
+        let read_result = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
         let form = match protocol.body_format(content_type(headers)) {
             Ok(form) => form,
             Err(error) => {
@@ -170,7 +173,7 @@ impl RelayEndpoint {
         };
         let refused = |status, why| RelayResponse::Refused(Some(form), status, why);
         // The memory permit is held while the body is in memory, even after the request has timed out.
-        let (body, permit) = match read {
+        let (body, permit) = match read_result {
             Ok((body, permit)) => (body, permit.map(Arc::new)),
             Err(BodyReadError::BudgetExhausted) => return RelayResponse::Overloaded(form),
             Err(error @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
@@ -190,14 +193,18 @@ impl RelayEndpoint {
         if let Err((status, why)) = AllowedSources::check_sources_allowed(extensions, &batch) {
             return refused(status, why);
         }
+        // The header is stored with the body, and a queue record has limited space for it.
         if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
             return refused(StatusCode::BAD_REQUEST, "the Content-Encoding header is too long".to_owned());
         }
+
         let sender = client_name_of(extensions, &batch);
         self.record_sources(&batch, &sender, client);
+        // A refused point had no known source, so any source of this client may have lost data.
         if batch.has_unattributed_loss() {
             self.record_lost_request(protocol, client, extensions);
         }
+
         let request = QueuedRequest {
             speaker: sender.clone(),
             protocol,
@@ -210,8 +217,10 @@ impl RelayEndpoint {
             ..IngestOutcome::from_decoded_batch(&batch)
         };
         let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::from_decoded_batch(&batch));
+        // Free the decoded form before waiting for the disk. Only the original bytes are queued.
         drop(batch);
         let committed = self.writer.commit(request, permit).await;
+        // The relay must not confirm to replicas that it delivered all of this client's data.
         if committed.is_err() {
             self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(Some(&sender), wall_clock()));
         }
@@ -242,13 +251,15 @@ impl RelayEndpoint {
     }
 
     /// Records that a failed request may have lost data of some sources, so that the relay does not confirm
-    /// to replicas that it delivered all their data.
+    /// to replicas that it delivered all their data. A lineage request from a client that may not post events
+    /// loses nothing.
     fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, extensions: &Extensions) {
         if lineage::may_hold_events(protocol, extensions.get()) {
             self.delivery.with_sources(|relayed| {
                 relayed.record_loss_for_source(&lineage::lineage_source_id(), wall_clock());
             });
         } else if protocol != IngestProtocol::Lineage {
+            // The body may be unreadable, so use the client's earlier sources and those of its token.
             let sent = self.origins.with_locked_origins(|origins| origins.sources_of_client(client));
             let permitted = extensions.get().map(|AllowedSources(sources)| &**sources);
             self.delivery
@@ -263,6 +274,7 @@ impl RelayEndpoint {
                 (&counters.taken, success_response(form, &IngestProgress::Queued(ingested)))
             }
             RelayResponse::Events(outcome, earlier_losses) => {
+                // An invalid event is queued, but the client gets an error, so it counts as refused.
                 let counter = if outcome.invalid.is_some() { &counters.refused } else { &counters.taken };
                 (counter, events_response(&outcome, earlier_losses))
             }

@@ -96,18 +96,23 @@ pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
     let HeartbeatTaskInputs { relay, replica_index, address, writer, client, delivery, mut shutdown } =
         inputs;
     let mut tracker = DeliveryTracker::new(wall_clock());
-    let mut lost_before = BTreeMap::new();
+    let mut previous_lost_counts = BTreeMap::new();
     loop {
+        // Copy the Kafka position first, so that the progress below covers every record up to it.
         delivery.with_sources(|sources| tracker.copy_topic_position(sources));
         let Ok(ReplicaProgress { at, durable, clients }) = writer.progress(replica_index).await else {
-            return;
+            return; // The queue writer has stopped.
         };
+
+        // A client that has lost more bodies since the last heartbeat is notified in a later response.
         for ClientProgress { speaker: tenant, lost, .. } in &clients {
-            if *lost > lost_before.get(tenant).copied().unwrap_or(0) {
+            if *lost > previous_lost_counts.get(tenant).copied().unwrap_or(0) {
                 delivery.notices.record_dropped_requests(tenant);
             }
         }
-        lost_before = clients.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
+        previous_lost_counts =
+            clients.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
+
         let progress = clients
             .into_iter()
             .map(|ClientProgress { speaker, next, lost }| SenderProgress { sender: speaker, next, lost })
@@ -115,8 +120,10 @@ pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
         let heartbeat =
             delivery.with_sources(|sources| tracker.build_heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
+
         let mut exceeded_quotas = QuotaLossesBySource::new();
         let interval = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
+            // An older replica has no heartbeat endpoint.
             Ok(answer)
                 if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>
             {
@@ -126,6 +133,7 @@ pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
             Ok(answer) => match serde_json::from_slice(&answer.body) {
                 Ok(HeartbeatAnswer { again_in_ms, over_quota }) => {
                     exceeded_quotas = over_quota;
+                    // A faulty replica must not keep the relay busy, or suspend the heartbeats.
                     Duration::from_millis(again_in_ms).clamp(MIN_INTERVAL, DEFAULT_INTERVAL)
                 }
                 Err(_) => DEFAULT_INTERVAL,

@@ -134,6 +134,7 @@ impl Topic {
                 None => return Err(PropertiesError(format!("line {number} is not key=value"))),
             }
         }
+        // Creating a consumer validates the properties. Without brokers, it connects to nothing.
         client.remove("bootstrap.servers").create::<BaseConsumer>().map_err(|error| {
             // The full error includes the value, which may be a password under a misspelled key.
             PropertiesError(if let KafkaError::ClientConfig(_, why, ..) = error {
@@ -209,6 +210,7 @@ impl fmt::Debug for Topic {
     }
 }
 
+/// Returns the numeric offset of each partition that has one. Symbolic offsets, such as `End`, are skipped.
 fn known_offsets(list: &TopicPartitionList) -> Result<Offsets, KafkaError> {
     let mut offsets = Offsets::new();
     for element in list.elements() {
@@ -235,9 +237,11 @@ struct TopicReader {
 }
 
 impl TopicReader {
+    /// Reads the topic until the relay stops. After a failure, it backs off and starts a new consumer.
     fn run(mut self) {
         while !is_stopping(&self.shutdown) {
             let mut attempt = self.breaker.try_start();
+            // While the circuit breaker backs off, sleep only briefly, to notice a shutdown.
             if attempt.is_none() {
                 std::thread::sleep(POLL);
                 continue;
@@ -253,6 +257,7 @@ impl TopicReader {
                 },
                 Err(error) => error.to_string(),
             };
+            // Log only the first failure of an outage.
             if !self.breaker.is_down() {
                 tracing::warn!(
                     target: LOG_TARGET,
@@ -261,6 +266,7 @@ impl TopicReader {
                     "cannot read the Kafka topic; trying again"
                 );
             }
+            // `read` has used up the attempt if it ever caught up, so a later failure needs a new one.
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
                 attempt.record_failure(failure, None);
             }
@@ -276,6 +282,7 @@ impl TopicReader {
     ) -> Result<(), TopicReadError> {
         let partitions = self.topic.partitions(consumer)?;
         let since = wall_clock().minus(self.topic.settings.rewind).as_millis().cast_signed();
+        // Start at the first record after the rewind time, or at the end of a partition that has none.
         let mut next = self.topic.offsets(consumer, &partitions, Offset::End)?;
         next.extend(self.topic.offsets(consumer, &partitions, Offset::Offset(since))?);
         consumer.assign(
@@ -287,6 +294,7 @@ impl TopicReader {
         loop {
             if since_partition_check.elapsed() >= PARTITION_CHECK_INTERVAL {
                 since_partition_check = Stopwatch::start();
+                // The consumer reads only the partitions assigned above, so a new one needs a restart.
                 if self.topic.partitions(consumer)?.len() != partitions.len() {
                     return Err(TopicReadError::Repartitioned);
                 }
@@ -294,7 +302,9 @@ impl TopicReader {
             let asked_at = wall_clock();
             let ends = self.topic.offsets(consumer, &partitions, Offset::End)?;
             self.read_to(consumer, &mut next, &ends)?;
+            // Every record must be durable before the position is confirmed.
             self.wait_for_in_flight(0);
+            // A shutdown interrupts `read_to`, so the position may not have been reached.
             if is_stopping(&self.shutdown) {
                 return Ok(());
             }
@@ -311,7 +321,8 @@ impl TopicReader {
         }
     }
 
-    /// Reads for at least [`END_OFFSETS_INTERVAL`], and until the offsets in `ends` are reached.
+    /// Reads for at least [`END_OFFSETS_INTERVAL`], and until the offsets in `ends` are reached. Updates
+    /// `next`, the offset of the next record to read in each partition.
     fn read_to(
         &mut self,
         consumer: &BaseConsumer,
@@ -350,7 +361,10 @@ impl TopicReader {
         Ok(())
     }
 
+    /// Starts a task that posts a record to the ingest endpoint, and retries while that is overloaded or
+    /// unavailable. The task returns the reason if the record is refused.
     fn ingest_record(&mut self, record: &BorrowedMessage<'_>) {
+        // A record without a payload is a tombstone, which holds no telemetry.
         let Some(body) = record.payload() else { return };
         let location = format!("partition {}, offset {}", record.partition(), record.offset());
         let written =

@@ -33,7 +33,7 @@ struct ClientLosses {
 
 impl UnreportedLosses {
     /// Records the events that a replica rejected for their timestamps. The relay has already reported all
-    /// other rejections itself.
+    /// other rejections itself. `response` is the replica's JSON response to the request numbered `sequence`.
     pub(crate) fn record_rejected_events(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
         let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
         let has_rejected_timestamps =
@@ -44,6 +44,7 @@ impl UnreportedLosses {
         let texts = ["why", "lost"].into_iter().filter_map(|field| response[field].as_str());
         let message: String = Vec::from_iter(texts).join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
         self.update(client, |notice| {
+            // Several replicas usually reject the same request, which is reported only once.
             let is_new = notice.reported.insert(sequence);
             if is_new && notice.messages.len() < MAX_MESSAGES {
                 notice.messages.push(format!("a replica rejected events of an earlier request: {message}"));
@@ -52,6 +53,7 @@ impl UnreportedLosses {
                     "a replica also rejected events of further earlier requests, which are not listed here";
                 notice.messages.push(summary.to_owned());
             }
+            // Forget the oldest request, to bound memory.
             if notice.reported.len() > MAX_REPORTED_REQUESTS {
                 notice.reported.pop_first();
             }
@@ -78,6 +80,7 @@ impl UnreportedLosses {
 
     fn update(&self, client: &QueueClient, change: impl FnOnce(&mut ClientLosses)) {
         let mut notices = self.lock();
+        // Clients choose their own names, so the map must be bounded.
         if notices.len() > MAX_QUEUE_CLIENTS && !notices.contains_key(client) {
             notices.pop_first();
         }

@@ -94,7 +94,7 @@ pub struct Relay {
     status_source: RelayStatusSource,
     thread: QueueWriterThread,
     senders: JoinSet<()>,
-    ticks: JoinHandle<()>,
+    background_task: JoinHandle<()>,
     shutdown: watch::Sender<bool>,
     recovery: QueueRecovery,
 }
@@ -152,7 +152,7 @@ impl Relay {
         let origins = SharedOrigins::load(&config.folder);
         let saving = origins.clone().save_on_change(config.folder.clone());
         let maintenance = request_maintenance_periodically(writer.clone());
-        let ticks = tokio::spawn(async {
+        let background_task = tokio::spawn(async {
             tokio::join!(maintenance, saving);
         });
         let endpoint = RelayEndpoint::new(writer.clone(), delivery, origins);
@@ -163,7 +163,7 @@ impl Relay {
             senders: sender_handles.into(),
             topic: None,
         };
-        Ok(Self { status_source, thread, senders, ticks, shutdown, recovery })
+        Ok(Self { status_source, thread, senders, background_task, shutdown, recovery })
     }
 
     /// Also ingests a Kafka topic until the relay stops. Must be called before [`Self::routes`].
@@ -178,6 +178,7 @@ impl Relay {
             self.shutdown.subscribe(),
         );
         let (breaker, ended) = reading.map_err(RelayError::Thread)?;
+        // This task makes a shutdown wait for the reader thread too.
         self.senders.spawn(async { drop(ended.await) });
         self.status_source.topic = Some(breaker);
         Ok(())
@@ -223,15 +224,17 @@ impl Relay {
         self.stop_within(Duration::ZERO).await;
     }
 
+    /// Lets the senders finish for at most `drain`, then stops all tasks and the writer. Returns the final
+    /// status.
     async fn stop_within(mut self, drain: Duration) -> RelayStatus {
         self.shutdown.send_replace(true);
-        let all = async { while self.senders.join_next().await.is_some() {} };
+        let all_senders_exited = async { while self.senders.join_next().await.is_some() {} };
         // Shutdown continues whether the senders finished or the timeout expired.
-        let _ = tokio::time::timeout(drain, all).await;
+        let _ = tokio::time::timeout(drain, all_senders_exited).await;
         self.senders.shutdown().await;
-        self.ticks.abort();
-        // The tick task holds a handle to the writer until it has exited.
-        let _ = self.ticks.await;
+        self.background_task.abort();
+        // The background task holds a handle to the writer until it has exited.
+        let _ = self.background_task.await;
         let RelayStatusSource { config, endpoint, writer, senders, topic } = self.status_source;
         // The ingest routes hold writer handles while a connection is open, so stop the writer explicitly.
         writer.stop().await;
@@ -248,11 +251,13 @@ async fn request_maintenance_periodically(writer: QueueWriter) {
     }
 }
 
+/// Locks the queue directory, and recovers the queue in it or creates a new one.
 fn open_queue(config: &RelayConfig) -> Result<(RelayQueue<FileDisk>, QueueRecovery), RelayError> {
     let disk = FileDisk::open(&config.folder).map_err(|error| match error {
         FileDiskError::InUse { path } => RelayError::InUse { folder: path },
         FileDiskError::Io { path, action, error } => RelayError::Folder { folder: path, action, error },
     })?;
+    // Only a new queue uses this salt. An existing queue keeps its own.
     let mut salt = [0; SALT_BYTES];
     getrandom::fill(&mut salt).map_err(RelayError::Random)?;
     let queue_config = QueueConfig {

@@ -126,11 +126,11 @@ pub(crate) async fn run(parts: SenderTaskInputs) {
     let shutdown = parts.shutdown.clone();
     let sender = ReplicaSender {
         parts,
-        held: VecDeque::new(),
+        buffered: VecDeque::new(),
         sends: JoinSet::new(),
-        postponed: BTreeMap::new(),
+        backoffs: BTreeMap::new(),
         refused: 0,
-        served: BTreeMap::new(),
+        last_success_by_client: BTreeMap::new(),
         next_read: Instant::now(),
         last_logged: LoggedReachability { reach: ReplicaReachability::Untried, at: None },
     };
@@ -150,13 +150,13 @@ enum SendResult {
 #[derive(Debug)]
 struct ReplicaSender {
     parts: SenderTaskInputs,
-    held: VecDeque<QueueEntry>,
+    buffered: VecDeque<QueueEntry>,
     sends: JoinSet<(QueueEntry, SendResult, InFlightAttempt)>,
-    postponed: BTreeMap<QueueClient, ClientBackoff>,
+    backoffs: BTreeMap<QueueClient, ClientBackoff>,
     /// The number of requests that the replica has refused.
     refused: u64,
     /// The last time the replica accepted a body, for each client that is not in backoff.
-    served: BTreeMap<QueueClient, Instant>,
+    last_success_by_client: BTreeMap<QueueClient, Instant>,
     next_read: Instant,
     last_logged: LoggedReachability,
 }
@@ -185,6 +185,7 @@ struct LoggedReachability {
 }
 
 impl ReplicaSender {
+    /// Forwards bodies until the relay stops. `durable` changes whenever the queue has new bodies.
     async fn run(mut self, mut durable: watch::Receiver<u64>, mut shutdown: watch::Receiver<bool>) {
         let mut check_interval = tokio::time::interval(CHECK_INTERVAL);
         let mut may_have_more = true;
@@ -195,7 +196,8 @@ impl ReplicaSender {
                 durable.mark_unchanged();
                 may_have_more = true;
             }
-            let is_probe_due = self.postponed.values().any(ClientBackoff::is_probe_due);
+            let is_probe_due = self.backoffs.values().any(ClientBackoff::is_probe_due);
+            // `next_read` is in the future only after a failed read.
             if (may_have_more || is_probe_due) && self.has_capacity() && Instant::now() >= self.next_read {
                 match self.refill_buffer().await {
                     Ok(has_taken) => may_have_more = has_taken,
@@ -209,12 +211,15 @@ impl ReplicaSender {
             }
             self.start_sends();
             let is_stopping = *shutdown.borrow_and_update();
-            let is_idle = self.sends.is_empty() && self.held.is_empty() && !may_have_more;
+            let is_idle = self.sends.is_empty() && self.buffered.is_empty() && !may_have_more;
+            // A shutdown drains the queue, but does not wait for a replica that is down.
             if is_stopping && (is_idle || self.is_down()) {
                 return;
             }
-            let is_backing_off = self.is_down() && self.sends.is_empty() && !self.held.is_empty();
+            // With no send in flight, only a timer can wake the loop at the end of the backoff.
+            let is_backing_off = self.is_down() && self.sends.is_empty() && !self.buffered.is_empty();
             let next_probe = self.next_probe_time();
+            // A closed channel means that the writer or the relay is gone.
             tokio::select! {
                 Some(done) = self.sends.join_next() => may_have_more |= self.handle_result(done).await,
                 changed = durable.changed() => if changed.is_err() { return } else { may_have_more = true },
@@ -231,7 +236,7 @@ impl ReplicaSender {
     }
 
     fn has_capacity(&self) -> bool {
-        self.held.len() < MAX_BUFFERED_BODIES / 2
+        self.buffered.len() < MAX_BUFFERED_BODIES / 2
     }
 
     /// Returns when to read the queue for the next probe of a client in backoff, if any client needs one.
@@ -239,7 +244,7 @@ impl ReplicaSender {
         if !self.has_capacity() {
             return None; // A full buffer is not refilled, so waking up would achieve nothing.
         }
-        let without_probe = self.postponed.values().filter(|backoff| backoff.probe.is_none());
+        let without_probe = self.backoffs.values().filter(|backoff| backoff.probe.is_none());
         let earliest = without_probe.map(|backoff| backoff.next_try).min()?;
         Some(earliest.max(self.next_read))
     }
@@ -248,7 +253,7 @@ impl ReplicaSender {
     /// client in backoff.
     async fn refill_buffer(&mut self) -> Result<bool, QueueWriterError> {
         let quotas: BTreeMap<QueueClient, usize> = self
-            .postponed
+            .backoffs
             .iter()
             .map(|(client, backoff)| (client.clone(), usize::from(backoff.is_probe_due())))
             .collect();
@@ -256,34 +261,37 @@ impl ReplicaSender {
             DequeueLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: quotas.clone() };
         let taken = self.parts.writer.dequeue(self.parts.replica_index, wanted).await?;
         for body in &taken {
-            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
-                postponed.probe = Some(body.sequence);
+            // The single body of a client in backoff is its probe.
+            if let Some(backoff) = self.backoffs.get_mut(&body.kept.speaker) {
+                backoff.probe = Some(body.sequence);
             }
         }
         if taken.is_empty() {
             // The clients that are due for a probe have no bodies left, so end their backoff.
-            self.postponed.retain(|client, _| quotas.get(client) == Some(&0));
-            let postponed = self.postponed.len();
+            let was_still_waiting = |client: &QueueClient| quotas.get(client) == Some(&0);
+            self.backoffs.retain(|client, _| was_still_waiting(client));
+            let postponed = self.backoffs.len();
             self.parts.state.update(|state| state.postponed = postponed);
         }
         let has_taken = !taken.is_empty();
-        self.held.extend(taken);
+        self.buffered.extend(taken);
         Ok(has_taken)
     }
 
     /// Removes and returns the buffered request bodies that match the predicate. A client in backoff sends
     /// one body at a time as a probe. If that body is removed, the client is allowed to send another.
     fn remove_buffered(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
-        if !self.held.iter().any(&is_withdrawn) {
+        // The usual case needs no allocation.
+        if !self.buffered.iter().any(&is_withdrawn) {
             return Vec::new();
         }
-        let (withdrawn, held): (Vec<_>, Vec<_>) = self.held.drain(..).partition(is_withdrawn);
-        self.held = held.into();
+        let (withdrawn, buffered): (Vec<_>, Vec<_>) = self.buffered.drain(..).partition(is_withdrawn);
+        self.buffered = buffered.into();
         for body in &withdrawn {
-            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker)
-                && postponed.probe == Some(body.sequence)
+            if let Some(backoff) = self.backoffs.get_mut(&body.kept.speaker)
+                && backoff.probe == Some(body.sequence)
             {
-                postponed.probe = None;
+                backoff.probe = None;
             }
         }
         withdrawn
@@ -300,17 +308,18 @@ impl ReplicaSender {
         self.parts.writer.record_outcome(self.parts.replica_index, body.sequence, outcome).await;
     }
 
+    /// Starts a send task for each buffered body, as long as the circuit breaker allows another attempt.
     fn start_sends(&mut self) {
-        while !self.held.is_empty()
-            && let Some(in_flight) = self.parts.breaker.try_start()
-            && let Some(body) = self.held.pop_front()
+        while !self.buffered.is_empty()
+            && let Some(attempt) = self.parts.breaker.try_start()
+            && let Some(body) = self.buffered.pop_front()
         {
             let client = self.parts.client.clone();
             let address = self.parts.replica.address.clone();
             let headers = forwarding_headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
-                let attempt = send_body(&client, &address, headers, &body.kept).await;
-                (body, attempt, in_flight)
+                let result = send_body(&client, &address, headers, &body.kept).await;
+                (body, result, attempt)
             });
         }
     }
@@ -321,15 +330,17 @@ impl ReplicaSender {
         done: Result<(QueueEntry, SendResult, InFlightAttempt), tokio::task::JoinError>,
     ) -> bool {
         // A send task neither panics nor is aborted while its sender runs.
-        let Ok((body, attempt, in_flight)) = done else { return false };
+        let Ok((body, result, attempt)) = done else { return false };
         let mut has_more = false;
-        match attempt {
+        match result {
             SendResult::Settled(outcome, status, response) => {
+                // A replica may reject lineage events that the relay accepted. The client is notified later.
                 if body.kept.protocol == IngestProtocol::Lineage {
                     self.parts.notices.record_rejected_events(&body.kept.speaker, body.sequence, &response);
                 }
-                in_flight.record_success();
-                has_more = self.postponed.remove(&body.kept.speaker).is_some();
+                attempt.record_success();
+                // If this ends the client's backoff, its queued bodies can be taken again.
+                has_more = self.backoffs.remove(&body.kept.speaker).is_some();
                 self.record_success(body.kept.speaker.clone());
                 if outcome == DeliveryOutcome::Refused {
                     self.log_refusal(&body, status);
@@ -339,22 +350,25 @@ impl ReplicaSender {
                 self.record_outcome(&body, outcome).await;
             }
             SendResult::Throttled { why, asked } => {
-                in_flight.record_success();
+                // The replica responded, so only this client backs off and the circuit breaker stays closed.
+                attempt.record_success();
                 self.back_off_client(&body, asked);
                 self.record_failure(why);
                 let client = &body.kept.speaker;
-                let held = self.remove_buffered(|other| other.kept.speaker == *client);
-                let sequences = held.iter().chain([&body]).map(|body| body.sequence).collect();
+                let buffered = self.remove_buffered(|other| other.kept.speaker == *client);
+                let sequences = buffered.iter().chain([&body]).map(|body| body.sequence).collect();
                 self.parts.writer.requeue(self.parts.replica_index, sequences).await;
                 // There is now capacity for other clients' bodies.
                 has_more = true;
             }
             SendResult::Retry { why, asked } => {
-                self.served.clear();
-                in_flight.record_failure(&why, asked);
+                // This failure affects all clients, so earlier successes no longer show that the replica is
+                // up.
+                self.last_success_by_client.clear();
+                attempt.record_failure(&why, asked);
                 self.record_failure(why);
                 // Probe with a different body next, in case this body caused the failure.
-                self.held.push_back(body);
+                self.buffered.push_back(body);
             }
         }
         self.log_reachability();
@@ -377,12 +391,14 @@ impl ReplicaSender {
         }
     }
 
+    /// Marks the replica as up, because it responded to a body of `client`.
     fn record_success(&mut self, client: QueueClient) {
-        if self.served.len() > MAX_QUEUE_CLIENTS {
-            self.served.clear();
+        // Bound the map. One recent success is enough to show that the replica is up.
+        if self.last_success_by_client.len() > MAX_QUEUE_CLIENTS {
+            self.last_success_by_client.clear();
         }
-        self.served.insert(client, Instant::now());
-        let postponed = self.postponed.len();
+        self.last_success_by_client.insert(client, Instant::now());
+        let postponed = self.backoffs.len();
         self.parts.state.update(|state| {
             state.reach = ReplicaReachability::Up;
             state.postponed = postponed;
@@ -393,9 +409,9 @@ impl ReplicaSender {
     /// client.
     fn record_failure(&mut self, why: String) {
         let now = Instant::now();
-        self.served.retain(|_, at| now.duration_since(*at) < RECENT_SUCCESS_PERIOD);
-        let is_down = self.served.is_empty();
-        let postponed = self.postponed.len();
+        self.last_success_by_client.retain(|_, at| now.duration_since(*at) < RECENT_SUCCESS_PERIOD);
+        let is_down = self.last_success_by_client.is_empty();
+        let postponed = self.backoffs.len();
         self.parts.state.update(|state| {
             if is_down {
                 state.reach = ReplicaReachability::Away;
@@ -408,20 +424,21 @@ impl ReplicaSender {
 
     /// Starts or extends the backoff of a body's client. Requests that were in flight together count as one
     /// failure.
-    fn back_off_client(&mut self, body: &QueueEntry, asked: Duration) {
+    fn back_off_client(&mut self, body: &QueueEntry, retry_after: Duration) {
         let client = body.kept.speaker.clone();
-        self.served.remove(&client);
-        let was_in_backoff = self.postponed.contains_key(&client);
+        self.last_success_by_client.remove(&client);
+        let was_in_backoff = self.backoffs.contains_key(&client);
         let new = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };
-        let postponed = self.postponed.entry(client).or_insert(new);
-        if !was_in_backoff || postponed.probe == Some(body.sequence) {
-            postponed.failures = postponed.failures.saturating_add(1);
-            let asked = Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX));
+        let backoff = self.backoffs.entry(client).or_insert(new);
+        // Only a failed probe extends a backoff. Other requests were sent before it started.
+        if !was_in_backoff || backoff.probe == Some(body.sequence) {
+            backoff.failures = backoff.failures.saturating_add(1);
+            let retry_after = Millis::new(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX));
             // Without randomness, the backoff only loses its jitter.
             let random = getrandom::u64().unwrap_or_default();
-            let delay = SEND_BREAKER_LIMITS.backoff(postponed.failures, Some(asked), random);
-            postponed.next_try = Instant::now() + Duration::from_millis(delay.as_millis());
-            postponed.probe = None;
+            let delay = SEND_BREAKER_LIMITS.backoff(backoff.failures, Some(retry_after), random);
+            backoff.next_try = Instant::now() + Duration::from_millis(delay.as_millis());
+            backoff.probe = None;
         }
     }
 
@@ -457,6 +474,8 @@ impl ReplicaSender {
     }
 }
 
+/// Posts one body to a replica, and classifies the response as final, as backpressure, or as a failure to
+/// retry.
 async fn send_body(
     client: &HttpClient,
     address: &str,
@@ -470,8 +489,8 @@ async fn send_body(
         Ok(HttpResponse { status, body, .. }) if status.is_success() => {
             SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
         }
-        // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of
-        // lineage partial.
+        // The relay has decoded this body, so the 400 is about a single invalid event. Counting the body as
+        // lost would mark the replica's whole lineage as incomplete.
         Ok(HttpResponse { status: status @ StatusCode::BAD_REQUEST, .. })
             if request.protocol == IngestProtocol::Lineage =>
         {

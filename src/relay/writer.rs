@@ -255,14 +255,15 @@ struct WriterLoop<D> {
 impl<D: Disk> WriterLoop<D> {
     fn run(&mut self) {
         while let Some(first) = self.inbox.blocking_recv() {
-            let (committed, waiting) = self.process_batch(first);
+            let (commit_result, acknowledgements) = self.process_batch(first);
             // Publish first, so that the status already includes a commit when it is acknowledged.
             self.publish_status();
-            for acknowledgement in waiting {
+            for acknowledgement in acknowledgements {
                 // The client may have disconnected. Its body stays in the queue regardless.
-                let _ = acknowledgement.send(committed.clone());
+                let _ = acknowledgement.send(commit_result.clone());
             }
         }
+        // The channel has closed. A last maintenance makes the cursors durable.
         self.queue.run_maintenance(wall_clock());
         self.publish_status();
     }
@@ -315,7 +316,10 @@ impl<D: Disk> WriterLoop<D> {
         (committed, waiting)
     }
 
+    /// Publishes the queue's status after a batch, logs new failures and recoveries, and wakes the senders if
+    /// there are new bodies.
     fn publish_status(&self) {
+        // A batch has completed, so the disk is responding.
         self.stalled.store(false, Relaxed);
         let before = self.status.send_replace(self.queue.status());
         match (&before.broken, &self.status.borrow().broken) {
@@ -336,6 +340,6 @@ impl<D: Disk> WriterLoop<D> {
             );
         }
         let durable = self.queue.newest_durable_sequence();
-        self.durable.send_if_modified(|known| std::mem::replace(known, durable) != durable);
+        self.durable.send_if_modified(|published| std::mem::replace(published, durable) != durable);
     }
 }

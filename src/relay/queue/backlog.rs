@@ -37,7 +37,7 @@ pub(super) struct ClientBacklog {
     /// The sequence numbers of request bodies that are handed to the sender before the client's other pending
     /// bodies. These bodies were either requeued by the sender, or copied to the end of a full queue to save
     /// them from eviction.
-    returned: BTreeSet<u64>,
+    requeued: BTreeSet<u64>,
     /// The sequence number of the last requeued body. The sender's next retry uses a different body, in case
     /// this one caused the failure.
     last_requeued: u64,
@@ -49,11 +49,12 @@ pub(super) struct ClientBacklog {
 
 impl ClientBacklog {
     fn is_empty(&self) -> bool {
-        self.bodies == 0 && self.returned.is_empty()
+        self.bodies == 0 && self.requeued.is_empty()
     }
 }
 
-/// The bodies that were handed to a sender and have no final delivery outcome yet, by sequence number.
+/// The bodies that were handed to a sender and have no final delivery outcome yet, by sequence number. A
+/// requeued body stays here until it has one.
 #[derive(Debug, Default)]
 struct InFlightBodies {
     bodies: BTreeMap<u64, InFlightBody>,
@@ -86,9 +87,9 @@ impl InFlightBodies {
 pub(super) struct ReplicaBacklog {
     pub(super) name: String,
     backlogs: BTreeMap<QueueClient, ClientBacklog>,
-    unsettled: InFlightBodies,
+    in_flight: InFlightBodies,
     /// The client that was served last.
-    last: QueueClient,
+    last_served: QueueClient,
     pub(super) sent: u64,
     pub(super) refused: u64,
     pub(super) dropped: DroppedBodies,
@@ -96,18 +97,19 @@ pub(super) struct ReplicaBacklog {
 
 impl ReplicaBacklog {
     /// Creates the state of a replica that needs each client's bodies starting at the sequence number that
-    /// `from` returns.
+    /// `first_needed` returns.
     pub(super) fn new(
         name: String,
         segments: &VecDeque<Segment>,
-        from: impl Fn(&QueueClient) -> u64,
+        first_needed: impl Fn(&QueueClient) -> u64,
     ) -> Self {
         let mut replica = Self { name, ..Self::default() };
         for segment in segments {
             for client in segment.parts.keys() {
-                let from = from(client);
+                let from = first_needed(client);
                 let (bodies, bytes) = segment.count_and_bytes_from(client, from);
                 let backlog = replica.backlogs.entry(client.clone()).or_insert_with(|| {
+                    // The body at `from` may belong to another client, so find this client's next one.
                     let first = find_first_sequence(segments, client, from);
                     ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
                 });
@@ -134,49 +136,51 @@ impl ReplicaBacklog {
         &self,
         allowed: impl Fn(&QueueClient) -> bool,
     ) -> Option<(QueueClient, u64)> {
-        let after = self.backlogs.range((Bound::Excluded(&self.last), Bound::Unbounded));
-        let mut round_robin = after.chain(self.backlogs.range(..=&self.last));
+        let after = self.backlogs.range((Bound::Excluded(&self.last_served), Bound::Unbounded));
+        let mut round_robin = after.chain(self.backlogs.range(..=&self.last_served));
         let (client, backlog) =
             round_robin.find(|(client, backlog)| !backlog.is_empty() && allowed(client))?;
-        let ClientBacklog { returned, last_requeued, .. } = backlog;
-        // The last requeued body may have caused the failure, so other bodies are tried before it.
-        let sequence = match returned.range(last_requeued + 1..).next() {
-            Some(requeued) => *requeued,
+        let ClientBacklog { requeued, last_requeued, .. } = backlog;
+        // The last requeued body may have caused the failure, so later requeued bodies and new bodies are
+        // tried before it.
+        let sequence = match requeued.range(last_requeued + 1..).next() {
+            Some(later) => *later,
             None if backlog.bodies > 0 => backlog.from,
-            None => *returned.first()?,
+            None => *requeued.first()?,
         };
         Some((client.clone(), sequence))
     }
 
-    /// Removes a client's next body from its backlog. If `in_hand` is `Some(arrival time)`, a sender has
-    /// taken the body, and it is tracked until its delivery outcome is known. If `in_hand` is `None`, the
-    /// body counts as lost.
+    /// Removes a client's next body from its backlog. With `arrived_at`, a sender has taken the body, and it
+    /// is tracked until its delivery outcome is known. Without it, the body counts as lost.
     pub(super) fn advance(
         &mut self,
         segments: &VecDeque<Segment>,
         client: &QueueClient,
         sequence: u64,
         bytes: u64,
-        in_hand: Option<UnixMillis>,
+        arrived_at: Option<UnixMillis>,
     ) {
         let Some(backlog) = self.backlogs.get_mut(client) else { return };
-        backlog.last_requeued = 0;
-        if !backlog.returned.remove(&sequence) {
+        backlog.last_requeued = 0; // Sequence numbers start at 1, so every requeued body is eligible again.
+        let was_requeued = backlog.requeued.remove(&sequence);
+        // A requeued body has already left the counts below.
+        if !was_requeued {
             backlog.bodies -= 1;
             backlog.bytes = backlog.bytes.saturating_sub(bytes);
             let next =
                 if backlog.bodies > 0 { find_first_sequence(segments, client, sequence + 1) } else { None };
             backlog.from = next.unwrap_or(sequence + 1);
         }
-        match in_hand {
+        match arrived_at {
             Some(at) => {
-                self.unsettled
+                self.in_flight
                     .insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
-                self.last = client.clone();
+                self.last_served = client.clone();
             }
             None => {
                 backlog.lost += 1;
-                self.unsettled.remove(sequence);
+                self.in_flight.remove(sequence);
             }
         }
     }
@@ -184,9 +188,9 @@ impl ReplicaBacklog {
     /// Records that a body held by the sender was delivered or lost. Returns `false` if the body was not
     /// waiting for an outcome.
     pub(super) fn record_outcome(&mut self, sequence: u64, is_lost: bool) -> bool {
-        let settled = self.unsettled.remove(sequence);
+        let settled = self.in_flight.remove(sequence);
         if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.client)) {
-            backlog.returned.remove(&sequence);
+            backlog.requeued.remove(&sequence);
             backlog.lost += u64::from(is_lost);
         }
         settled.is_some()
@@ -195,23 +199,24 @@ impl ReplicaBacklog {
     /// Requeues a body that was handed to the sender. Returns the number of bodies lost: 1 if this one has
     /// since been deleted from disk, and otherwise 0.
     pub(super) fn requeue(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
-        let Some(body) = self.unsettled.bodies.get(&sequence) else { return 0 };
+        let Some(body) = self.in_flight.bodies.get(&sequence) else { return 0 };
         let client = body.client.clone();
         let current_sequence = body.rewritten.map_or(sequence, |copy| copy.sequence);
         let is_on_disk = segments.iter().any(|segment| segment.locate(&client, current_sequence).is_some());
         if !is_on_disk {
-            self.unsettled.remove(sequence);
+            self.in_flight.remove(sequence);
             self.backlogs.entry(client).or_default().lost += 1;
             return 1;
         }
         match body.rewritten {
+            // Eviction copied the body while the sender held it, so only the copy is on disk.
             Some(copy) => {
-                self.unsettled.remove(sequence);
+                self.in_flight.remove(sequence);
                 self.requeue_rewritten(&client, copy);
             }
             None => {
                 let backlog = self.backlogs.entry(client).or_default();
-                backlog.returned.insert(sequence);
+                backlog.requeued.insert(sequence);
                 backlog.last_requeued = sequence;
             }
         }
@@ -224,25 +229,29 @@ impl ReplicaBacklog {
     pub(super) fn needs_body(&self, client: &QueueClient, sequence: u64, is_copy: bool) -> bool {
         let backlog = self.backlogs.get(client);
         let is_pending = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
-        let InFlightBodies { bodies, rewritten, .. } = &self.unsettled;
+        let InFlightBodies { bodies, rewritten, .. } = &self.in_flight;
         let is_in_flight = bodies.contains_key(&sequence) || rewritten.contains_key(&sequence);
         is_in_flight || (is_pending && !is_copy)
     }
 
-    /// Records that a body that this replica needs was rewritten under a new sequence number.
+    /// Records that eviction copied a body that this replica needs from sequence number `old` to `new`. The
+    /// copy is requeued, unless the sender holds the original.
     pub(super) fn renumber(&mut self, client: &QueueClient, old: u64, new: BodyLocation) {
         // A body that is copied again is still tracked under the number that its sender has.
-        let old = self.unsettled.rewritten.remove(&old).unwrap_or(old);
+        let old = self.in_flight.rewritten.remove(&old).unwrap_or(old);
         let backlog = self.backlogs.entry(client.clone()).or_default();
+        // The replica may never receive the old number, so heartbeats must not confirm it.
         backlog.lost += 1;
-        if backlog.returned.remove(&old) {
-            self.unsettled.remove(old);
-        } else if let Some(body) = self.unsettled.bodies.get_mut(&old) {
+        if backlog.requeued.remove(&old) {
+            // The original was waiting for a retry, and the copy takes its place.
+            self.in_flight.remove(old);
+        } else if let Some(body) = self.in_flight.bodies.get_mut(&old) {
             // The sender holds the body, and needs the copy only if it requeues it.
             body.rewritten = Some(new);
-            self.unsettled.rewritten.insert(new.sequence, old);
+            self.in_flight.rewritten.insert(new.sequence, old);
             return;
         } else {
+            // The original was never handed out, so it still counts as pending.
             backlog.bodies = backlog.bodies.saturating_sub(1);
             backlog.bytes = backlog.bytes.saturating_sub(new.bytes);
         }
@@ -254,14 +263,15 @@ impl ReplicaBacklog {
         client: &QueueClient,
         BodyLocation { sequence, bytes, at, .. }: BodyLocation,
     ) {
-        self.backlogs.entry(client.clone()).or_default().returned.insert(sequence);
-        self.unsettled.insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
+        self.backlogs.entry(client.clone()).or_default().requeued.insert(sequence);
+        self.in_flight.insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
     }
 
     /// Drops the pending bodies of a segment that was removed from `segments`, and returns their number.
     pub(super) fn drop_segment_bodies(&mut self, segments: &VecDeque<Segment>, gone: &Segment) -> u64 {
         let mut lost = 0;
         for (client, backlog) in &mut self.backlogs {
+            // A client whose first pending body is in a later segment has none in this one.
             if backlog.from <= gone.last {
                 let (bodies, bytes) = gone.count_and_bytes_from(client, backlog.from);
                 lost += bodies;
@@ -270,9 +280,10 @@ impl ReplicaBacklog {
                 backlog.bytes = backlog.bytes.saturating_sub(bytes);
                 backlog.from = find_first_sequence(segments, client, backlog.from).unwrap_or(gone.last + 1);
             }
-            while let Some(returned) = backlog.returned.range(gone.first..=gone.last).next().copied() {
-                backlog.returned.remove(&returned);
-                self.unsettled.remove(returned);
+            // Requeued bodies are not part of the counts above, so they are dropped one by one.
+            while let Some(sequence) = backlog.requeued.range(gone.first..=gone.last).next().copied() {
+                backlog.requeued.remove(&sequence);
+                self.in_flight.remove(sequence);
                 lost += 1;
                 backlog.lost += 1;
             }
@@ -289,18 +300,19 @@ impl ReplicaBacklog {
     /// dropped. Returns `end` if there is no such body.
     pub(super) fn cursor(&self, end: u64) -> u64 {
         let waiting = self.backlogs.values().filter(|backlog| backlog.bodies > 0).map(|backlog| backlog.from);
-        waiting.chain(self.unsettled.bodies.keys().next().copied()).min().unwrap_or(end)
+        waiting.chain(self.in_flight.bodies.keys().next().copied()).min().unwrap_or(end)
     }
 
     /// Returns, for each client, its first body without a final delivery outcome and its number of lost
-    /// bodies.
+    /// bodies. A client with no such body gets the sequence number `end`.
     pub(super) fn progress(&self, end: u64) -> Vec<ClientProgress> {
         let mut by_client = BTreeMap::new();
         for (client, backlog) in &self.backlogs {
             let next = if backlog.bodies > 0 { backlog.from } else { end };
             by_client.insert(client, (next, backlog.lost));
         }
-        for (sequence, body) in &self.unsettled.bodies {
+        // A body in flight has no outcome yet, so it holds back its client's progress.
+        for (sequence, body) in &self.in_flight.bodies {
             let (next, _) = by_client.entry(&body.client).or_insert((end, 0));
             *next = (*next).min(*sequence);
         }
@@ -313,17 +325,19 @@ impl ReplicaBacklog {
     /// Returns the number, total size and oldest arrival time of the bodies that have no final delivery
     /// outcome yet.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
+        // The default of 0 applies only if there is no such body, and then matches no sequence number.
+        let first = self.cursor(0);
         let mut lag = Lag {
-            bodies: self.unsettled.bodies.len() as u64,
-            bytes: self.unsettled.bytes,
-            oldest_at: self.unsettled.bodies.get(&self.cursor(0)).map(|body| body.at),
+            bodies: self.in_flight.bodies.len() as u64,
+            bytes: self.in_flight.bytes,
+            oldest_at: self.in_flight.bodies.get(&first).map(|body| body.at),
         };
         for backlog in self.backlogs.values() {
             lag.bodies += backlog.bodies;
             lag.bytes += backlog.bytes;
         }
+        // The oldest body is not in flight, so its arrival time comes from the segment index.
         if lag.bodies > 0 && lag.oldest_at.is_none() {
-            let first = self.cursor(0);
             let first_segment = segments.iter().find(|segment| segment.last >= first);
             lag.oldest_at =
                 first_segment.map(|segment| segment.arrival_time(first).unwrap_or(segment.oldest_at));

@@ -47,9 +47,11 @@ impl ClientSlots {
     /// Records that a client was seen, and returns the name to queue its bodies under: its own name if a
     /// scheduling slot is available, and otherwise the default name that all excess clients share.
     pub(super) fn assign_slot(&mut self, client: &QueueClient, now: UnixMillis) -> QueueClient {
+        // An unnamed client always uses the shared slot.
         if client.0.is_none() {
             return QueueClient::default();
         }
+        // When all slots are taken, a new client can only replace an idle one.
         if !self.has_slot(client) && self.last_seen.len() >= MAX_QUEUE_CLIENTS {
             let idle_before = now.minus(self.idle_timeout);
             let Some((idle_client, _)) = self.last_seen.iter().find(|(_, seen_at)| **seen_at < idle_before)

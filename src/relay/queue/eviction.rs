@@ -28,11 +28,11 @@ impl<D: Disk> RelayQueue<D> {
         let max_record_bytes =
             |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
         let needed = bodies.iter().map(max_record_bytes).sum::<u64>() + self.segment_bytes();
+        // Copying creates new segments, so the number of evictions needs a bound.
         for _ in 0..self.segments.len() {
-            if bodies.is_empty()
-                || self.segments.len() < 3
-                || self.total_bytes() + needed <= self.config.bytes
-            {
+            let has_space = bodies.is_empty() || self.total_bytes() + needed <= self.config.bytes;
+            // The newest segment is never evicted, so fewer than three leave no choice of segment.
+            if has_space || self.segments.len() < 3 {
                 break;
             }
             let usage = self.bytes_per_client();
@@ -43,6 +43,7 @@ impl<D: Disk> RelayQueue<D> {
                 .filter(|(_, bytes)| 2 * **bytes >= equal_share)
                 .map(|(client, _)| (*client).clone())
                 .collect();
+            // No client needs protection, so `append` can drop the oldest segments.
             if large.len() == usage.len() {
                 break;
             }
@@ -52,7 +53,7 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Drops the oldest closed segment that mostly holds bodies of the `large` clients, and preserves the
-    /// bodies of the other clients.
+    /// bodies of the other clients. If no closed segment qualifies, it drops the oldest.
     fn evict_segment(&mut self, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
         let is_mostly_large = |segment: &&Segment| {
             let parts = segment.parts.iter().filter(|(client, _)| large.contains(client));
@@ -65,6 +66,7 @@ impl<D: Disk> RelayQueue<D> {
         // The segment may already be gone, because no replica needed it any more.
         if let Some(index) = self.segments.iter().position(|segment| segment.number == number) {
             self.drop_segment(index, |dropped| &mut dropped.bytes);
+            // A gap in the middle of the queue must be recorded, or recovery would report it as damage.
             self.is_gap_new |= index > 0;
         }
         Ok(())
@@ -80,10 +82,14 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Copies a segment's undelivered request bodies to the end of the queue, except for the bodies of the
     /// `large` clients.
-    fn rewrite_needed_bodies(&mut self, number: u64, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
+    fn rewrite_needed_bodies(
+        &mut self,
+        segment_number: u64,
+        large: &BTreeSet<QueueClient>,
+    ) -> Result<(), DiskError> {
         let mut batch = WriteBatch { is_rewrite: true, ..WriteBatch::default() };
         let mut renumbered: Vec<(PreservedBody, BodyLocation)> = Vec::new();
-        for preserved in self.bodies_to_preserve(number, large) {
+        for preserved in self.bodies_to_preserve(segment_number, large) {
             // An unreadable body is dropped and counted with its segment.
             let Ok(BodyRead { entry: Some(entry), .. }) =
                 self.read_body(&preserved.client, preserved.sequence)
@@ -101,15 +107,17 @@ impl<D: Disk> RelayQueue<D> {
                 self.replicas[*replica_index].renumber(client, *sequence, *location);
             }
         }
+        // The moved bodies leave the old index, so that dropping the segment does not count them as lost.
         let moved = renumbered.iter().map(|(preserved, _)| preserved.sequence).collect();
-        if let Some(segment) = self.segments.iter_mut().find(|segment| segment.number == number) {
+        if let Some(segment) = self.segments.iter_mut().find(|segment| segment.number == segment_number) {
             segment.remove_moved_bodies(&moved);
         }
         Ok(())
     }
 
-    fn bodies_to_preserve(&self, number: u64, large: &BTreeSet<QueueClient>) -> Vec<PreservedBody> {
-        let Some(segment) = self.segments.iter().find(|segment| segment.number == number) else {
+    /// Returns the bodies in a segment that a replica still needs, except for those of the `large` clients.
+    fn bodies_to_preserve(&self, segment_number: u64, large: &BTreeSet<QueueClient>) -> Vec<PreservedBody> {
+        let Some(segment) = self.segments.iter().find(|segment| segment.number == segment_number) else {
             return Vec::new();
         };
         let mut needed = Vec::new();

@@ -156,12 +156,13 @@ impl QueueRecordHeader {
         if !head.starts_with(&RECORD_MAGIC) {
             return None;
         }
+        // The header ends with an 8-byte checksum of the bytes before it.
         let (covered, check) = head.split_at(RECORD_HEAD_BYTES - 8);
         if salt.digest(b'h', covered).as_bytes()[..8] != *check {
             return None;
         }
-        let head: Self = borsh::from_slice(&covered[4..]).ok()?;
-        (head.payload_bytes as usize <= MAX_PAYLOAD_BYTES).then_some(head)
+        let header: Self = borsh::from_slice(&covered[RECORD_MAGIC.len()..]).ok()?;
+        (header.payload_bytes as usize <= MAX_PAYLOAD_BYTES).then_some(header)
     }
 }
 
@@ -175,6 +176,7 @@ pub(super) fn encode_record<T: BorshSerialize>(
     salt: &Salt,
 ) {
     let start = bytes.len();
+    // The header includes the payload's length and checksum, so its space is reserved and filled in last.
     bytes.resize(start + RECORD_HEAD_BYTES, 0);
     payload.serialize(bytes).expect("writing to memory does not fail");
     let payload = &bytes[start + RECORD_HEAD_BYTES..];
@@ -182,11 +184,12 @@ pub(super) fn encode_record<T: BorshSerialize>(
     let payload_check =
         salt.digest(b'p', payload).as_bytes()[..16].try_into().expect("the slice has 16 bytes");
     let head = QueueRecordHeader { kind, payload_bytes, sequence, at, payload_check };
-    let mut covered = RECORD_MAGIC.to_vec();
-    head.serialize(&mut covered).expect("writing to memory does not fail");
-    let check = salt.digest(b'h', &covered);
-    covered.extend_from_slice(&check.as_bytes()[..8]);
-    bytes[start..start + RECORD_HEAD_BYTES].copy_from_slice(&covered);
+
+    let mut header_bytes = RECORD_MAGIC.to_vec();
+    head.serialize(&mut header_bytes).expect("writing to memory does not fail");
+    let check = salt.digest(b'h', &header_bytes);
+    header_bytes.extend_from_slice(&check.as_bytes()[..8]);
+    bytes[start..start + RECORD_HEAD_BYTES].copy_from_slice(&header_bytes);
 }
 
 /// A record with valid checksums.

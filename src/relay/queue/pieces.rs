@@ -31,7 +31,7 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
         bytes: Vec::with_capacity(bytes),
         damage: Vec::new(),
         error: None,
-        is_any_read: bytes == 0,
+        is_any_read: bytes == 0, // An empty range has nothing that could be unreadable.
     };
     if let Ok(whole) = disk.read(file, offset, bytes) {
         return PartialRead { bytes: whole, is_any_read: true, ..pieces };
@@ -39,8 +39,9 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
     let end = offset.saturating_add(bytes as u64);
     let mut at = offset;
     while at < end {
-        let next = (at / PIECE_BYTES).saturating_add(1).saturating_mul(PIECE_BYTES).min(end);
-        let length = usize::try_from(next - at).expect("a piece is short");
+        // End each piece at a sector boundary, so that a bad sector spoils only one piece.
+        let piece_end = (at / PIECE_BYTES).saturating_add(1).saturating_mul(PIECE_BYTES).min(end);
+        let length = usize::try_from(piece_end - at).expect("a piece is short");
         match disk.read(file, at, length) {
             Ok(piece) => {
                 pieces.bytes.extend_from_slice(&piece);
@@ -48,11 +49,11 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
             }
             Err(error) => {
                 pieces.bytes.resize(pieces.bytes.len() + length, 0);
-                pieces.record_damage(file, at, next - at);
+                pieces.record_damage(file, at, piece_end - at);
                 pieces.error.get_or_insert(error);
             }
         }
-        at = next;
+        at = piece_end;
     }
     pieces
 }

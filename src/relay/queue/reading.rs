@@ -71,6 +71,7 @@ impl ReadAheadCache {
 
 impl<D: Disk> RelayQueue<D> {
     /// Returns the next bodies for the replica with index `sender`, or an empty list if none are pending.
+    /// Damaged and expired bodies are dropped and counted on the way.
     ///
     /// # Errors
     /// Returns [`DiskError`] if the disk cannot be read. The caller may retry.
@@ -86,6 +87,7 @@ impl<D: Disk> RelayQueue<D> {
         let mut taken_bytes = 0;
         while taken.len() < max_bodies && taken_bytes < max_bytes {
             let Some(replica) = self.replicas.get(sender) else { break };
+            // A client that is not listed has no limit.
             let has_quota = |client: &QueueClient| quotas.get(client) != Some(&0);
             let Some((client, sequence)) = replica.peek_next_body(has_quota) else { break };
             let BodyRead { record_bytes, entry } = match self.read_body(&client, sequence) {
@@ -125,6 +127,7 @@ impl<D: Disk> RelayQueue<D> {
         const MISSING: BodyRead = BodyRead { record_bytes: 0, entry: None };
         let index = self.segments.partition_point(|segment| segment.last < sequence);
         let Some(segment) = self.segments.get(index) else { return Ok(MISSING) };
+        // Without a salt, no checksum in the file can be verified.
         let Some(salt) = segment.salt else { return Ok(MISSING) };
         let Some((offset, record_bytes)) = segment.locate(client, sequence) else { return Ok(MISSING) };
 
@@ -139,15 +142,21 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Reads a record and the data after it into the cache. Unreadable data causes an error at first, and is
     /// zero-filled after repeated failures (RELAY-7).
-    fn read_chunk(&mut self, segment: u64, offset: u64, bytes: u64, end: u64) -> Result<(), DiskError> {
+    fn read_chunk(
+        &mut self,
+        segment: u64,
+        offset: u64,
+        bytes: u64,
+        segment_end: u64,
+    ) -> Result<(), DiskError> {
         let file = file_name(segment);
         let length = |bytes: u64| usize::try_from(bytes).expect("a segment fits into memory");
-        let ahead = bytes.max(CHUNK_BYTES.min(end - offset));
-        let read = self.disk.read(&file, offset, length(ahead));
+        let bytes_with_read_ahead = bytes.max(CHUNK_BYTES.min(segment_end - offset));
+        let read = self.disk.read(&file, offset, length(bytes_with_read_ahead));
         // The unreadable part may lie after the record, so try again without reading ahead.
         let error = match read.or_else(|_| self.disk.read(&file, offset, length(bytes))) {
-            Ok(bytes) => {
-                self.chunk = ReadAheadCache { segment, offset, bytes };
+            Ok(data) => {
+                self.chunk = ReadAheadCache { segment, offset, bytes: data };
                 return Ok(());
             }
             Err(error) => error,
@@ -160,13 +169,15 @@ impl<D: Disk> RelayQueue<D> {
             }
             None => MAX_READ_ATTEMPTS,
         };
+        // The failure may be temporary, so the sender retries before any data is given up.
         if failures < MAX_READ_ATTEMPTS {
             return Err(error);
         }
         // Read whole pieces, so that the reported damage matches the sectors that the disk lost.
         let start = offset / PIECE_BYTES * PIECE_BYTES;
-        let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(end);
+        let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(segment_end);
         let pieces = read_pieces(&self.disk, &file, start, length(stop - start));
+        // If nothing at all is readable, the disk is unavailable and the data may be intact.
         if !pieces.is_any_read && !self.can_read_any_header() {
             return Err(error);
         }

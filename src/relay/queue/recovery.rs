@@ -107,9 +107,11 @@ pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.relay")
 }
 
+/// Reads every segment file, and returns the queue's state together with the repairs that it needs.
 pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
     let mut contents = RecoveredQueueState { next: 1, ..RecoveredQueueState::default() };
+    // Read all headers first, because a file with a damaged header needs the salt of another file.
     let mut headers = Vec::new();
     for number in numbers {
         let file = file_name(number);
@@ -125,20 +127,23 @@ pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState
         contents.salt = header.map(|header| header.salt).or(contents.salt);
         headers.push((number, header));
     }
-    let newest = headers.last().map(|(number, _)| *number);
-    contents.newest = newest.unwrap_or(0);
+
+    let newest_number = headers.last().map(|(number, _)| *number);
+    contents.newest = newest_number.unwrap_or(0);
     for (number, header) in headers {
-        contents.read_segment(disk, number, header, Some(number) == newest)?;
+        contents.read_segment(disk, number, header, Some(number) == newest_number)?;
     }
     // RELAY-7: if nothing at all is readable, the disk has failed, and the data may be intact.
     if let ReadSummary { any: false, error: Some(error) } = contents.reads {
         return Err(error.into());
     }
+    // A new body must not get a number that a replica's cursor has passed, or it would never be sent.
     contents.next = contents.cursors.values().copied().fold(contents.next, u64::max);
     Ok(contents)
 }
 
 impl RecoveredQueueState {
+    /// Adds one segment file to the recovered state. `header` is `None` if the file's header is unreadable.
     fn read_segment<D: Disk>(
         &mut self,
         disk: &D,
@@ -149,22 +154,24 @@ impl RecoveredQueueState {
         let file = file_name(number);
         let length = disk.len(&file)?;
         if header.is_none() && is_newest && length <= SEGMENT_HEADER_BYTES as u64 {
-            // RELAY-2: nothing was written to it before its header was durable.
+            // RELAY-2: a crash interrupted the creation of this file. It holds no bodies, because the header
+            // is synced before the first one.
             self.report.torn_bytes = length;
             self.incomplete_file = Some(file);
             return Ok(());
         }
         // Limit memory use by reading no more than the largest segment that the queue can write.
-        let longest = MAX_SEGMENT_BYTES + MAX_RECORD_BYTES as u64;
-        let whole = usize::try_from(length.min(longest)).expect("a segment fits into memory");
-        let pieces = read_pieces(disk, &file, 0, whole);
+        let max_length = MAX_SEGMENT_BYTES + MAX_RECORD_BYTES as u64;
+        let read_length = usize::try_from(length.min(max_length)).expect("a segment fits into memory");
+        let pieces = read_pieces(disk, &file, 0, read_length);
         let is_damaged = pieces.error.is_some();
         self.reads.record_read(pieces.is_any_read, pieces.error);
-        if length > longest {
-            self.record_damage(&file, longest, length - longest);
+        if length > max_length {
+            self.record_damage(&file, max_length, length - max_length);
         }
         let salt = match header {
             Some(header) => {
+                // The header names the newest body that was durable, so any missing up to there are lost.
                 self.advance_to(header.durable + 1);
                 self.durable = self.durable.max(header.durable);
                 self.next = self.next.max(header.first);
@@ -172,8 +179,9 @@ impl RecoveredQueueState {
             }
             None => {
                 self.record_damage(&file, 0, length.min(SEGMENT_HEADER_BYTES as u64));
+                // All files share one salt. If no header has it, no record can be verified.
                 let Some(salt) = self.salt else {
-                    self.segments.push(Segment::empty(number, self.next, whole as u64, None));
+                    self.segments.push(Segment::empty(number, self.next, read_length as u64, None));
                     return Ok(());
                 };
                 salt
@@ -185,23 +193,28 @@ impl RecoveredQueueState {
         Ok(())
     }
 
+    /// Scans the records of segment `number`, and adds the segment to the recovered state. Invalid bytes
+    /// count as damage, except that they count as a torn write at the end of a file that `may_be_torn`.
     fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, may_be_torn: bool) {
         let mut scanner = RecordScanner::new(bytes, &salt);
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
         // Invalid ranges that are not yet classified as damage or as a torn write.
         let mut invalid_ranges: Vec<(u64, u64)> = Vec::new();
-        // Counted per segment, because a copy of this file can already have advanced `self.next`.
+        // This is separate from `self.next`, which a duplicate of this file may already have advanced.
         let mut expected_sequence = None;
         loop {
             let offset = (SEGMENT_HEADER_BYTES + scanner.offset()) as u64;
             match scanner.next() {
                 Some(ScanItem::Record(record)) => {
                     if !invalid_ranges.is_empty() || expected_sequence != Some(record.head.sequence) {
-                        // What is missing may have held the note that names the client of the next bodies.
+                        // Records are missing here, and one of them may have named the client of the next
+                        // bodies.
                         segment.current_client = QueueClient::default();
                     }
                     let is_body = record.head.kind == RecordKind::Body;
+                    // Only a body uses up a sequence number.
                     expected_sequence = record.head.sequence.checked_add(u64::from(is_body));
+                    // A valid record follows these ranges, so they cannot be a torn write.
                     for (offset, bytes) in invalid_ranges.drain(..) {
                         self.record_damage(file, offset, bytes);
                     }
@@ -227,6 +240,7 @@ impl RecoveredQueueState {
         self.segments.push(segment);
     }
 
+    /// Adds a body to the segment's index, or applies a record of cursors or metadata.
     fn apply_record(&mut self, record: &QueueRecord<'_>, offset: u64, segment: &mut Segment) {
         let sequence = record.head.sequence;
         self.advance_to(sequence);
@@ -235,7 +249,8 @@ impl RecoveredQueueState {
                 let bytes = record.head.record_bytes() as u64;
                 let at = record.head.at;
                 let client = segment.current_client.clone();
-                segment.add(&client, BodyLocation { sequence, offset, bytes, at }, false);
+                let is_copy = false; // On disk, a body that eviction copied looks like any other.
+                segment.add(&client, BodyLocation { sequence, offset, bytes, at }, is_copy);
                 self.next = self.next.max(sequence + 1);
                 self.durable = self.durable.max(sequence);
             }
@@ -256,8 +271,8 @@ impl RecoveredQueueState {
         match note {
             MetadataRecord::Speaker(client) => segment.current_client = client,
             MetadataRecord::Progress(ProgressRecord { ahead, missing }) => {
-                // Settled bodies stay settled, so older entries remain valid for a replica that is configured
-                // again.
+                // A body's delivery outcome is final, so older entries stay valid. They are kept for a
+                // replica that is removed from the configuration and added again.
                 self.ahead.extend(ahead.into_iter().map(|(replica, client, next)| ((replica, client), next)));
                 self.missing = missing;
             }
@@ -308,6 +323,7 @@ fn segment_numbers<D: Disk>(disk: &D) -> Result<Vec<u64>, DiskError> {
         .iter()
         .filter_map(|name| {
             let number = name.strip_suffix(".relay")?.parse().ok()?;
+            // Accept only the exact name that the queue writes, with all its leading zeros.
             (file_name(number) == *name).then_some(number)
         })
         .collect();

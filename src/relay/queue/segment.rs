@@ -99,7 +99,7 @@ impl Segment {
     }
 
     /// Appends a body to the index. The body is ignored if it is out of order, or if its position does not
-    /// fit in 32 bits.
+    /// fit in 32 bits. `is_copy` marks a body that was copied here from an evicted segment.
     pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation, is_copy: bool) {
         let is_in_order = self.bodies == 0 || body.sequence > self.last;
         if !is_in_order {

@@ -96,6 +96,7 @@ impl<D: Disk> RelayQueue<D> {
         make_durable(&mut disk, &contents)?;
         let mut recovery = contents.report.clone();
         let forgotten = contents.cursors.iter().filter(|(name, _)| !config.replicas.contains(name));
+        // Report the bodies that were still waiting for replicas that are no longer configured.
         recovery.forgotten = forgotten
             .map(|(name, next)| (name.clone(), count_bodies_from(&contents.segments, *next)))
             .filter(|(_, bodies)| *bodies > 0)
@@ -120,6 +121,7 @@ impl<D: Disk> RelayQueue<D> {
             read_failures: 0,
             unreadable: None,
         };
+        // Clients that have bodies in the queue keep their round-robin slots across a restart.
         for segment in &queue.segments {
             for client in segment.parts.keys() {
                 queue.clients.assign_slot(client, segment.newest_at);
@@ -130,6 +132,7 @@ impl<D: Disk> RelayQueue<D> {
             queue.replicas.push(replica);
         }
         recovery.lost_bodies = queue.replicas.iter().map(|replica| replica.dropped.damage).max().unwrap_or(0);
+        // RELAY-2: each startup appends to a new segment.
         if let Err(error) = queue.create_segment(MIN_FREE_BYTES) {
             queue.mark_unwritable(error);
         }
@@ -159,14 +162,16 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Records the final delivery outcome of a body that a sender took.
     pub fn record_outcome(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
-        let Some(sender) = self.replicas.get_mut(sender) else { return };
-        if !sender.record_outcome(sequence, outcome != DeliveryOutcome::Sent) {
-            return;
+        let Some(replica) = self.replicas.get_mut(sender) else { return };
+        let is_lost = outcome != DeliveryOutcome::Sent;
+        let was_in_flight = replica.record_outcome(sequence, is_lost);
+        if !was_in_flight {
+            return; // Each body is counted only once.
         }
         match outcome {
-            DeliveryOutcome::Sent => sender.sent += 1,
-            DeliveryOutcome::Refused => sender.refused += 1,
-            DeliveryOutcome::TooOld => sender.dropped.age += 1,
+            DeliveryOutcome::Sent => replica.sent += 1,
+            DeliveryOutcome::Refused => replica.refused += 1,
+            DeliveryOutcome::TooOld => replica.dropped.age += 1,
         }
         self.mark_cursors_moved();
     }
@@ -182,8 +187,9 @@ impl<D: Disk> RelayQueue<D> {
     /// Performs periodic maintenance: deletes expired segments, makes moved cursors durable, and retries
     /// writing after a failure.
     pub fn run_maintenance(&mut self, now: UnixMillis) {
-        let oldest = now.minus(self.config.max_age);
-        while self.segments.len() > 1 && self.segments[0].newest_at < oldest {
+        let expired_before = now.minus(self.config.max_age);
+        // The newest segment always stays, because it receives new bodies.
+        while self.segments.len() > 1 && self.segments[0].newest_at < expired_before {
             self.drop_segment(0, |dropped| &mut dropped.age);
         }
         for replica in &mut self.replicas {
@@ -259,6 +265,8 @@ impl<D: Disk> RelayQueue<D> {
         (self.config.bytes / 16).min(MAX_SEGMENT_BYTES)
     }
 
+    /// Appends the bodies and any changed delivery progress, and then removes the segments that every replica
+    /// has received.
     fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         self.free_space_for(bodies)?;
         let mut batch = WriteBatch::default();
@@ -269,11 +277,13 @@ impl<D: Disk> RelayQueue<D> {
         if self.cursors_moved {
             encode_record(&mut batch.bytes, RecordKind::Cursors, self.next, now, &self.cursors(), &self.salt);
         }
-        // Per-client progress waits for periodic maintenance, which commits no bodies.
+        // Per-client progress waits for periodic maintenance, which commits no bodies. A gap left by eviction
+        // cannot wait, because recovery would report it as damage.
         if (self.progress_moved && bodies.is_empty()) || self.is_gap_new {
             self.encode_progress_record(&mut batch.bytes, now);
         }
         self.append(batch)?;
+        // The cursors are durable now, so the segments that they have passed can go.
         if std::mem::take(&mut self.cursors_moved) {
             self.remove_delivered_segments();
         }
@@ -293,13 +303,16 @@ impl<D: Disk> RelayQueue<D> {
         encode_record(&mut record, RecordKind::Body, self.next, at, body, &self.salt);
         let segment_has_bodies = self.current_segment().bodies > 0 || !batch.bodies.is_empty();
         let end = self.current_segment().end + batch.bytes.len() as u64 + record.len() as u64;
+        // An empty segment accepts even an oversized body, which would fit no better in the next one.
         if segment_has_bodies && end > self.segment_bytes() {
             let next = WriteBatch { is_rewrite: batch.is_rewrite, ..WriteBatch::default() };
             self.append(std::mem::replace(batch, next))?;
-            self.create_segment(0)?;
+            let spare_bytes = 0;
+            self.create_segment(spare_bytes)?;
         }
         let previous_client =
             batch.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
+        // RELAY-14: a body's record does not name its client, so a metadata record marks each change.
         if *previous_client != client {
             MetadataRecord::Speaker(client.clone()).encode(&mut batch.bytes, self.next, at, &self.salt);
         }
@@ -315,7 +328,8 @@ impl<D: Disk> RelayQueue<D> {
         self.segments.back().expect("a writable queue has an open segment")
     }
 
-    /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders.
+    /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders. If the
+    /// queue is full, it first drops the oldest segments.
     pub(super) fn append(&mut self, batch: WriteBatch) -> Result<(), DiskError> {
         let WriteBatch { bytes, bodies, is_rewrite } = batch;
         if bytes.is_empty() {
@@ -339,6 +353,7 @@ impl<D: Disk> RelayQueue<D> {
             current.current_client.clone_from(client);
             self.durable = body.sequence;
         }
+        // Copies are not new bodies. The caller assigns them to the replicas that still need them.
         if !is_rewrite {
             self.committed += bodies.len() as u64;
             for replica in &mut self.replicas {
@@ -367,7 +382,9 @@ impl<D: Disk> RelayQueue<D> {
         );
         self.encode_progress_record(&mut bytes, UnixMillis::ZERO);
         let end = bytes.len() as u64;
+        // Writing padding proves that the disk has space. It is truncated again at `end`.
         bytes.resize(bytes.len() + spare_bytes, 0);
+
         let file = file_name(number);
         self.disk.create(&file)?;
         let written = self.write_new_segment(&file, &bytes, end);
@@ -376,9 +393,10 @@ impl<D: Disk> RelayQueue<D> {
             let _ = self.disk.remove(&file);
         }
         written?;
+
         if let Some(empty) = self.segments.pop_back_if(|newest| newest.bodies == 0) {
-            // Cursors in the empty segment move on to the next one. If the removal fails, the file is
-            // harmless.
+            // The previous segment held only cursors, which the new one repeats. If the removal fails, the
+            // file is harmless.
             let _ = self.disk.remove(&file_name(empty.number));
         }
         if let Some(previous) = self.segments.back_mut() {
@@ -389,6 +407,7 @@ impl<D: Disk> RelayQueue<D> {
         Ok(())
     }
 
+    /// Writes and syncs a new segment file, and truncates the padding that follows the first `end` bytes.
     fn write_new_segment(&mut self, file: &str, bytes: &[u8], end: u64) -> Result<(), DiskError> {
         self.disk.append(file, bytes)?;
         self.disk.sync(file)?;
@@ -408,8 +427,8 @@ impl<D: Disk> RelayQueue<D> {
         self.replicas.iter().map(cursor).collect()
     }
 
-    /// Appends a record of per-client delivery progress to `bytes` (RELAY-14), unless the replicas' cursors
-    /// already capture all progress.
+    /// Appends a metadata record to `bytes` (RELAY-14). It lists the clients whose delivery is ahead of their
+    /// replica's cursor, and the gaps left by deleted segments. An empty record is omitted.
     fn encode_progress_record(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
         let mut progress = ProgressRecord::default();
@@ -446,7 +465,8 @@ impl<D: Disk> RelayQueue<D> {
         error
     }
 
-    /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
+    /// Deletes a segment, and counts its undelivered bodies as dropped for each replica. `counter` selects
+    /// the counter for the reason.
     pub(super) fn drop_segment(&mut self, index: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
         let Some(removed) = self.remove_segment(index) else { return };
         for replica in &mut self.replicas {
@@ -502,6 +522,7 @@ fn make_durable<D: Disk>(disk: &mut D, contents: &RecoveredQueueState) -> Result
     disk.sync_folder()
 }
 
+/// Returns the number of bodies at or after `cursor`.
 fn count_bodies_from(segments: &[Segment], cursor: u64) -> u64 {
     let waiting = |segment: &Segment| {
         let passed = cursor.saturating_sub(segment.first);
