@@ -8,13 +8,14 @@ use std::error::Error;
 /// Returns the error's message followed by its causes, separated by colons.
 #[must_use]
 pub fn error_chain(error: &(dyn Error + 'static)) -> String {
-    let mut last = error.to_string();
-    let mut line = last.clone();
+    let mut previous_message = error.to_string();
+    let mut line = previous_message.clone();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause = cause.to_string();
-        if !last.contains(&cause) {
+        // Many errors already quote their cause, which must not appear twice.
+        if !previous_message.contains(&cause) {
             line = format!("{line}: {cause}");
-            last = cause;
+            previous_message = cause;
         }
     }
     line

@@ -63,7 +63,9 @@ pub enum RetryCurve {
 }
 
 impl RetryCurve {
+    /// Returns the multiple of the first backoff that applies after `failures` consecutive failures.
     fn factor(self, failures: u32) -> u64 {
+        // More than 63 steps would overflow a `u64`.
         let steps = failures.saturating_sub(1).min(63);
         match self {
             Self::Exponential => 1 << steps,
@@ -148,6 +150,7 @@ impl CircuitBreaker {
 
     /// Starts an attempt, or returns `None` if none is allowed now.
     pub fn try_start(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
+        // While the dependency is down, each attempt is a probe of whether it has recovered.
         let is_probe = self.failures > 0;
         let is_allowed = if is_probe {
             !self.probe_in_flight && now() >= self.next_try // EDGE-3: a single probe after the backoff.
@@ -171,6 +174,7 @@ impl CircuitBreaker {
         self.finish_attempt(is_probe);
         self.attempts += 1;
         let was_down = self.failures > 0;
+        // The state changes on a recovery, and on the very first result.
         if was_down || self.since.is_none() {
             self.since = Some(now());
         }
@@ -190,7 +194,8 @@ impl CircuitBreaker {
         self.finish_attempt(is_probe);
         self.attempts += 1;
         self.failed += 1;
-        // Concurrent attempts that fail count as one failure (EDGE-2).
+        // EDGE-2: only the first failure and a failed probe start a backoff. Any other attempt was already in
+        // flight with the first, and counts as the same failure.
         if is_probe || self.failures == 0 {
             if self.failures == 0 {
                 self.since = Some(now);

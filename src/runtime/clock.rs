@@ -40,7 +40,8 @@ pub fn steady_clock_and_step() -> (UnixMillis, Option<Millis>) {
     static FILTER: Mutex<StepFilter> = Mutex::new(StepFilter::new());
     let mut filter = FILTER.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        // A pause between the two readings would look like a step.
+        // If this thread is suspended between the two clock readings, the gap looks like a step of the wall
+        // clock, so read them again.
         let before = uptime();
         let wall = wall_clock();
         if uptime() <= before.plus(Millis::from_secs(1)) {

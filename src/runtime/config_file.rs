@@ -99,9 +99,9 @@ impl ConfigText<'_> {
 /// known ones.
 fn add_name_suggestion(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
-    let unknown = message.starts_with("unknown field") || message.starts_with("unknown variant");
+    let is_unknown_name = message.starts_with("unknown field") || message.starts_with("unknown variant");
     match quoted.split_first() {
-        Some((wrong, known)) if unknown => match closest_name(wrong, known.iter().copied()) {
+        Some((wrong, known)) if is_unknown_name => match closest_name(wrong, known.iter().copied()) {
             Some(near) => format!("`{wrong}` is not known here; did you mean `{near}`?"),
             None => message.to_owned(),
         },

@@ -145,6 +145,8 @@ impl SharedCircuitBreaker {
     }
 }
 
+/// Encodes whether each dependency is up, and its numbers of attempts and failures. The metrics call a
+/// dependency an `edge`.
 pub fn encode_dependency_metrics(
     encoder: &mut DescriptorEncoder<'_>,
     dependencies: &[DependencyStatus],
@@ -185,6 +187,7 @@ impl InFlightAttempt {
         let Some(attempt) = self.attempt.take() else { return false };
         let mut shared = self.breaker.lock();
         let was_down = shared.breaker.record_success(attempt, || self.breaker.now());
+        // The state changes on a recovery, and on the very first result.
         if was_down || shared.since.is_none() {
             shared.since = Some(wall_clock());
             shared.next_try = None;
@@ -202,8 +205,9 @@ impl InFlightAttempt {
         if let Some(attempt) = self.attempt.take() {
             let mut shared = self.breaker.lock();
             let wall = wall_clock();
-            if !matches!(shared.breaker.state(), DependencyState::Away | DependencyState::Probing) {
-                shared.since = Some(wall);
+            let was_down = matches!(shared.breaker.state(), DependencyState::Away | DependencyState::Probing);
+            if !was_down {
+                shared.since = Some(wall); // This failure starts an outage.
             }
             shared.breaker.record_failure(attempt, now, asked, random);
             shared.next_try = Some(wall.plus(shared.breaker.remaining_backoff(now)));

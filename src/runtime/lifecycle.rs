@@ -42,12 +42,13 @@ pub enum ShutdownRequests {
 /// standard input.
 #[must_use]
 pub fn watch_shutdown_requests() -> watch::Receiver<ShutdownRequests> {
-    let (requests, asked) = watch::channel(ShutdownRequests::Never);
+    let (requests, receiver) = watch::channel(ShutdownRequests::Never);
     let parent = watch_parent_exit();
     // If a handler cannot be installed, the default action terminates the process, which also honours the
     // request.
     let mut interrupt = signal(SignalKind::interrupt()).ok();
     let mut terminate = signal(SignalKind::terminate()).ok();
+    // A supervisor sends SIGHUP to request a reload, which must not terminate the process.
     let mut hangups = listen_for_sighup();
     tokio::spawn(async move {
         loop {
@@ -80,7 +81,7 @@ pub fn watch_shutdown_requests() -> watch::Receiver<ShutdownRequests> {
         // Keep the sender alive, so that receivers do not see a closed channel.
         std::future::pending::<()>().await;
     });
-    asked
+    receiver
 }
 
 /// Notifies the supervisor, such as systemd, that this process is ready, so that dependent services can
@@ -154,6 +155,7 @@ pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
         std::env::var_os(EXIT_WITH_PARENT_ENV)?;
         let (ended, parent) = watch::channel(false);
         std::thread::spawn(move || {
+            // The parent holds the other end of standard input, so the input ends when the parent exits.
             let mut bytes = [0; 64];
             loop {
                 match io::stdin().read(&mut bytes) {
@@ -164,6 +166,7 @@ pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
                 }
             }
             ended.send_replace(true);
+            // Force the exit if the graceful shutdown hangs.
             std::thread::sleep(ORPHAN_TIMEOUT);
             exit(FORCED_EXIT_CODE);
         });

@@ -88,8 +88,9 @@ pub struct PrometheusClient {
 impl PrometheusClient {
     /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
     pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, SetupError> {
-        let (shown, login) = split_login(url);
-        if shown.contains(['?', '#']) {
+        let (public_url, login) = split_login(url);
+        // API paths and parameters are appended to this URL.
+        if public_url.contains(['?', '#']) {
             return Err(SetupError::UrlHasExtras);
         }
         let client = HttpClient::with_ca(ca).map_err(file_error)?;
@@ -98,10 +99,11 @@ impl PrometheusClient {
         if let Some(login) = login {
             headers.entry("authorization").or_insert(basic_authorization(&login));
         }
+        // Credentials must never leave this machine unencrypted.
         if headers.contains_key("authorization") && !is_confidential(url) {
-            return Err(HttpError::TokenInClear(shown.into_owned()).into());
+            return Err(HttpError::TokenInClear(public_url.into_owned()).into());
         }
-        Ok(Self { client, url: shown.trim_end_matches('/').to_owned(), headers, has_answered: false })
+        Ok(Self { client, url: public_url.trim_end_matches('/').to_owned(), headers, has_answered: false })
     }
 
     #[must_use]
@@ -109,31 +111,32 @@ impl PrometheusClient {
         &self.url
     }
 
-    /// Sends a request with encoded `parameters`. Once the server has answered one, a timeout counts as a result that is
-    /// too large, and a lost connection as overload.
+    /// Sends a request with encoded `parameters`, and parses the response. Errors leave out the parameters.
     pub async fn get<T: DeserializeOwned>(
         &mut self,
         path: &str,
         parameters: &str,
         limits: ResponseLimits,
     ) -> Result<Response<T>, RequestError> {
-        let shown = format!("{}{path}", self.url);
-        let address = format!("{shown}?{parameters}");
+        let endpoint = format!("{}{path}", self.url);
+        let address = format!("{endpoint}?{parameters}");
         let response =
             self.client.send(Method::GET, &address, self.headers.clone(), Bytes::new(), limits).await;
         let fail = |failure, message| RequestError { failure, message, retry_after: None };
-        match response.map_err(|error| error.with_address(&shown)) {
+        match response.map_err(|error| error.with_address(&endpoint)) {
             Ok(response) if response.status.is_success() => {
                 self.has_answered = true;
                 serde_json::from_slice(&response.body).map_err(|error| {
                     let why = shorten(&error.to_string());
                     fail(
                         RequestFailure::NotPrometheus,
-                        format!("{shown} does not respond like Prometheus: {why}"),
+                        format!("{endpoint} does not respond like Prometheus: {why}"),
                     )
                 })
             }
-            Ok(response) => Err(classify_refusal(&shown, &response, &self.headers)),
+            Ok(response) => Err(classify_refusal(&endpoint, &response, &self.headers)),
+            // A server that has responded before has the right address, so the query or the load is the
+            // likely cause. The caller can then ask for less or back off.
             Err(error @ (HttpError::Timeout { .. } | HttpError::TooLarge { .. })) if self.has_answered => {
                 Err(fail(RequestFailure::TooLarge, error.to_string()))
             }
@@ -145,10 +148,13 @@ impl PrometheusClient {
     }
 }
 
-fn classify_refusal(shown: &str, response: &HttpResponse, sent: &HeaderMap) -> RequestError {
+/// Converts an error response from `endpoint` to a [`RequestError`]. The `sent` headers are hidden in its
+/// text.
+fn classify_refusal(endpoint: &str, response: &HttpResponse, sent: &HeaderMap) -> RequestError {
     let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let text = String::from_utf8_lossy(&response.body);
     let why = shorten(&hide_headers(body["error"].as_str().unwrap_or(text.trim()), sent));
+    // Servers report an exceeded query limit under several statuses, so the message decides.
     let is_limit = body["errorType"] == "timeout"
         || ["limit", "exceed", "too many"].iter().any(|word| why.contains(word));
     let failure = match response.status.as_u16() {
@@ -159,7 +165,7 @@ fn classify_refusal(shown: &str, response: &HttpResponse, sent: &HeaderMap) -> R
         401 | 403 => RequestFailure::Unauthorized,
         _ => RequestFailure::NotPrometheus,
     };
-    let message = format!("{shown} responds with {}: {why}", response.status);
+    let message = format!("{endpoint} responds with {}: {why}", response.status);
     RequestError { failure, message, retry_after: response.retry_after }
 }
 
@@ -181,6 +187,7 @@ fn file_error(error: impl Error + Send + Sync + 'static) -> SetupError {
     SetupError::File(Box::new(error))
 }
 
+/// Reads a secret file with one `Name: value` header on each line.
 fn read_headers(path: &Path) -> Result<HeaderMap, SetupError> {
     let invalid = |why: String| file_error(ConfigError::for_whole_file(&path.display().to_string(), why));
     let mut text = String::new();
@@ -190,6 +197,7 @@ fn read_headers(path: &Path) -> Result<HeaderMap, SetupError> {
         return Err(invalid("the file is larger than 64 KiB".to_owned()));
     }
     let mut headers = Vec::new();
+    // Some editors start a file with a byte-order mark.
     for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1_usize..) {
         if line.trim().is_empty() {
             continue;

@@ -51,6 +51,7 @@ pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
 fn is_unreachable_by_others(path: &Path) -> io::Result<bool> {
     let path = path.canonicalize()?;
     for directory in path.ancestors().skip(1) {
+        // Other users cannot enter a directory that lacks their execute permission.
         if fs::metadata(directory)?.mode() & 0o001 == 0 {
             return Ok(true);
         }
@@ -81,11 +82,12 @@ struct Mount {
 impl Mount {
     fn parse(line: &[u8]) -> Option<Self> {
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-        let kind = fields.iter().position(|field| *field == b"-")? + 1;
+        // The mount point and options have fixed positions. The file system type follows the `-`.
+        let type_index = fields.iter().position(|field| *field == b"-")? + 1;
         Some(Self {
             point: unescape_path(fields.get(4)?),
             is_read_only: fields.get(5)?.split(|byte| *byte == b',').any(|option| option == b"ro"),
-            is_in_memory: matches!(*fields.get(kind)?, b"tmpfs" | b"ramfs"),
+            is_in_memory: matches!(*fields.get(type_index)?, b"tmpfs" | b"ramfs"),
         })
     }
 }

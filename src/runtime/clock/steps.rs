@@ -46,16 +46,22 @@ impl StepFilter {
         Self { followed: None, pending: None, before_step_back: None }
     }
 
-    /// Returns the time to use, and the size of the step that it leaves out. `uptime` must include suspensions.
+    /// Returns the time to use. While a large forward step of the wall clock is being ignored, that is the
+    /// time without the step, and the step's size is returned too. `uptime` must include suspensions.
     pub(super) fn read(&mut self, wall: UnixMillis, uptime: Millis) -> (UnixMillis, Option<Millis>) {
         let expected = self.followed.map_or(wall, |followed| followed.projected_to(uptime));
-        let size = wall.since(expected);
+        let size = wall.since(expected); // Zero unless the clock stepped forward.
+
+        // After a large step back, remember the earlier clock for a while. A return to it is a correction,
+        // which is followed at once.
         self.before_step_back.take_if(|before| uptime > before.uptime.plus(STEP_HOLD));
         if expected.since(wall) > FAR_STEP {
             self.before_step_back = self.before_step_back.or(self.followed);
         }
         let is_return =
             self.before_step_back.is_some_and(|before| wall.since(before.projected_to(uptime)) <= FAR_STEP);
+
+        // A large forward step may be a mistake, so it is followed only once it has lasted for `STEP_HOLD`.
         if size > FAR_STEP && !is_return {
             let step = match self.pending {
                 Some(pending) if size <= pending.size.plus(FAR_STEP) => pending,

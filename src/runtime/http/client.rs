@@ -197,6 +197,7 @@ impl HttpClient {
         authorization: Option<HeaderValue>,
     ) -> Result<Self, ClientSettingsError> {
         let mut client = Self::from_settings(settings)?;
+        // The client is new and has no clones, so this always succeeds.
         if let Some(shared) = Arc::get_mut(&mut client.shared) {
             shared.identity = Some(KeyIdentity::new(key, authorization));
         }
@@ -292,6 +293,7 @@ impl HttpClient {
             request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| token.clone());
         }
         let mut is_login_withheld = false;
+        // A login in the URL is the last choice, and is normally sent only over TLS or to this machine.
         if let Some(login) = login
             && !request.headers().contains_key(header::AUTHORIZATION)
         {
@@ -302,12 +304,14 @@ impl HttpClient {
                 is_login_withheld = true;
             }
         }
+
         let timeout = bounds.timeout;
         let exchange = self.send_and_read_response(address, request, bounds.body_bytes);
         let Ok(answer) = tokio::time::timeout(timeout, exchange).await else {
             return Err(HttpError::Timeout { address: address.to_owned(), timeout });
         };
         let (response, headers) = answer?;
+        // The server needs the login after all, so report why it was not sent.
         if is_login_withheld && response.status == StatusCode::UNAUTHORIZED {
             return Err(HttpError::TokenInClear(address.to_owned()));
         }
@@ -320,27 +324,34 @@ impl HttpClient {
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address(address));
         };
-        // Only a host with a valid port can be meant as one. Anything else would look up part of a login in DNS.
+        // In `http://ada:7/x@host`, `ada` may be a host or a user. Accept such a URL only if it starts with a
+        // plain host and a valid port. Otherwise part of a login could be looked up in DNS.
         let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
         if has_ambiguous_login(address) && (has_user || uri.port().is_none()) {
             return Err(not_an_address(address));
         }
-        let token = match self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some())
-        {
+
+        // A pinned server authenticates this client by its key, so it never receives a bearer token.
+        let identity_if_pinned =
+            self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some());
+        let token = match identity_if_pinned {
             Some(identity) => identity.authorization.as_ref(),
             None => self.shared.credentials.authorization_header(&uri),
         };
+        // A token must never leave this machine unencrypted.
         if token.is_some() && uri.scheme_str() == Some("http") && !is_loopback_host(host) {
             return Err(HttpError::TokenInClear(address.to_owned()));
         }
         Ok((uri, token))
     }
 
+    /// Sends a request over the connection pool that fits its address, and reads a body of at most
+    /// `max_body_bytes`. The body of a redirect is replaced by its destination.
     async fn send_and_read_response(
         &self,
         address: &str,
         request: Request<Body>,
-        most: usize,
+        max_body_bytes: usize,
     ) -> Result<(HttpResponse, HeaderMap), HttpError> {
         let address = || address.to_owned();
         let pinned = self.shared.identity.as_ref().and_then(|identity| identity.client_for(request.uri()));
@@ -353,6 +364,7 @@ impl HttpClient {
         } else {
             self.shared.proxied_client().request(request).await
         };
+        // A mismatch between the scheme and the server is a common mistake, so it gets a hint.
         let response = response.map_err(|source| match tls_error(&source) {
             Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
                 address: address(),
@@ -365,10 +377,12 @@ impl HttpClient {
             },
             None => HttpError::Unreachable { address: address(), source: source.into() },
         })?;
+
         let (Parts { status, headers, .. }, body) = response.into_parts();
         let retry_after = headers.get(header::RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, wall_clock()));
-        // Every caller quotes the body of a refusal. The query can hold tokens.
+        // Redirects are not followed. Callers quote the body in their errors, so it names the destination,
+        // without the query, which can hold tokens.
         if let Some(location) =
             headers.get(header::LOCATION).and_then(|value| value.to_str().ok()?.split('?').next())
             && status.is_redirection()
@@ -376,10 +390,10 @@ impl HttpClient {
             let body = format!("a redirect to {}", without_logins(location)).into();
             return Ok((HttpResponse { status, body, retry_after }, headers));
         }
-        match Limited::new(body, most).collect().await {
+        match Limited::new(body, max_body_bytes).collect().await {
             Ok(body) => Ok((HttpResponse { status, body: body.to_bytes(), retry_after }, headers)),
             Err(error) if error.is::<LengthLimitError>() => {
-                Err(HttpError::TooLarge { address: address(), most })
+                Err(HttpError::TooLarge { address: address(), most: max_body_bytes })
             }
             Err(source) => Err(HttpError::Unreachable { address: address(), source }),
         }

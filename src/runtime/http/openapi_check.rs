@@ -48,6 +48,7 @@ pub fn find_mismatch(
         };
     };
     let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
+    // Without a content type, take the documented JSON type, or the only documented type.
     let is_sent_type =
         |name: &str| kind.map_or_else(|| name.ends_with("json") || content.len() == 1, |kind| kind == name);
     let Some((name, media_type)) = content.iter().find(|(name, _)| is_sent_type(name)) else {
@@ -56,6 +57,7 @@ pub fn find_mismatch(
     if !name.ends_with("json") {
         return None; // Only JSON bodies are validated.
     }
+    // Any JSON matches a media type that has no schema.
     let schema = media_type.get("schema")?;
     match serde_json::from_slice(body) {
         Ok(value) => {
@@ -131,6 +133,8 @@ impl<'a> SchemaValidator<'a> {
         Ok(names)
     }
 
+    /// Checks `value` against one keyword of `schema`, whose argument is `rule`. Returns the members of
+    /// `value` that the keyword documents.
     fn check_keyword(
         &self,
         schema: &'a Map<String, Value>,
@@ -138,6 +142,7 @@ impl<'a> SchemaValidator<'a> {
         rule: &'a Value,
         value: &'a Value,
     ) -> DocumentedMembers<'a> {
+        // Depending on the keyword, `rule` is a list or a single value.
         let list = || rule.as_array().into_iter().flatten();
         let mut names = list().chain([rule]).filter_map(Value::as_str);
         let is_satisfied = match keyword {
@@ -159,6 +164,7 @@ impl<'a> SchemaValidator<'a> {
                 let named = schema.get("properties").and_then(Value::as_object);
                 let others = json_object_members(value)
                     .filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
+                // Patterns are not evaluated: the first pattern's schema applies to every other member.
                 let rule = if keyword == "patternProperties" {
                     json_object_members(rule).next().map_or(rule, |(_, rule)| rule)
                 } else {

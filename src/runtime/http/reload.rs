@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Calls `load` now and again whenever one of `files` changes, until all receivers are dropped. Must be
-/// called within a tokio runtime.
+/// called within a tokio runtime. `what` names the contents in log messages.
 pub fn watch_files<T, E>(
     what: &'static str,
     files: Vec<PathBuf>,
@@ -38,7 +38,7 @@ where
 {
     // Read the metadata before the contents, so that a change between the two reads is detected at the next
     // poll.
-    let mut known: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
+    let mut previous: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
     let (sender, receiver) = watch::channel(load()?);
     tokio::spawn(async move {
         loop {
@@ -46,15 +46,15 @@ where
                 () = sender.closed() => return,
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            let seen: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
-            if seen == known {
+            let current: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
+            if current == previous {
                 continue;
             }
-            known = seen;
+            previous = current;
             match load() {
-                Ok(newest) => {
+                Ok(reloaded) => {
                     tracing::info!(target: LOG_TARGET, "reloaded the {what}");
-                    sender.send_replace(newest);
+                    sender.send_replace(reloaded);
                 }
                 Err(error) => tracing::error!(
                     target: LOG_TARGET, "cannot reload the {what}, so the last valid version stays in use: {error}"

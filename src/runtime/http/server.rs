@@ -112,6 +112,7 @@ impl Server {
         Box::pin(self.accept_all(listeners, router, stop))
     }
 
+    /// Accepts connections until `stop` is true, then drains them for a bounded time.
     async fn accept_all(
         self,
         mut listeners: Vec<TcpListener>,
@@ -127,7 +128,7 @@ impl Server {
         let rejection_permits = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
         loop {
             // Rotating keeps a busy socket from starving the others.
-            let shift = listeners.len().min(1);
+            let shift = listeners.len().min(1); // Rotating an empty list by 1 would panic.
             listeners.rotate_left(shift);
             let accept = std::future::poll_fn(|context| {
                 listeners
@@ -138,6 +139,7 @@ impl Server {
             });
             let accepted = tokio::select! {
                 accepted = accept => accepted,
+                // Free the task of a finished connection.
                 Some(_) = connections.join_next() => continue,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
@@ -152,6 +154,8 @@ impl Server {
                 }
                 Err(reason) => {
                     shared.counters.record_termination(reason);
+                    // A proper rejection holds a socket while it waits for the request, so their number is
+                    // limited too.
                     match Arc::clone(&rejection_permits).try_acquire_owned() {
                         Ok(permit) => {
                             drop(connections.spawn(shared.clone().reject_over_capacity(stream, permit)));
@@ -161,11 +165,13 @@ impl Server {
                         Err(_) if shared.tls.is_none() => {
                             drop(stream.try_write(OVER_CAPACITY_RESPONSE));
                         }
+                        // A TLS client could not read a response without a handshake, so just close.
                         Err(_) => {}
                     }
                 }
             }
         }
+
         drop(listeners);
         let drained = async { while connections.join_next().await.is_some() {} };
         if timeout(drain, drained).await.is_err() {
@@ -197,6 +203,7 @@ struct ConnectionContext {
 }
 
 impl ConnectionContext {
+    /// Serves one connection until the client closes it, it misses a deadline, or the server stops.
     async fn serve_connection(mut self, stream: TcpStream, address: SocketAddr, _permit: ConnectionPermit) {
         // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
@@ -216,6 +223,7 @@ impl ConnectionContext {
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
         };
+        // On shutdown, continue as HTTP/1, whose loop below closes the connection gracefully.
         let is_http2 = tokio::select! {
             biased;
             is_http2 = http2::is_requested(&transport) => is_http2,
@@ -225,6 +233,7 @@ impl ConnectionContext {
         if is_http2 {
             return Box::pin(http2::serve(transport, service, self.stop)).await;
         }
+
         let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&deadlines) });
         let mut connection = http1_connection_builder().serve_connection(io, service);
         let mut stopping = false;
@@ -234,6 +243,7 @@ impl ConnectionContext {
                 ended = work => break ended,
                 reason = deadlines.wait_for_timeout() => {
                     self.counters.record_termination(reason);
+                    // The client is not reading, so the kernel must not keep the unsent data.
                     if reason == TerminationReason::AnswerNotTaken {
                         connection.into_parts().io.into_inner().transport.discard_unsent();
                     }
@@ -245,12 +255,14 @@ impl ConnectionContext {
                 }
             }
         };
+
         let head_error = ended.as_ref().err().and_then(classify_head_error);
         if let Some(reason) = head_error {
             self.counters.record_termination(reason);
         }
         let transport = connection.into_parts().io.into_inner().transport;
-        close(transport, head_error.is_some() || deadlines.answered_early()).await;
+        let has_unread_input = head_error.is_some() || deadlines.answered_early();
+        close(transport, has_unread_input).await;
     }
 
     /// Sends a 503 response to a client that exceeds a connection limit. If the connection were simply
@@ -261,10 +273,12 @@ impl ConnectionContext {
             let Some(mut transport) = self.accept_transport(stream).await else { return };
             let Ok(is_http2) = timeout(LINGER_TIMEOUT, http2::is_requested(&transport)).await else { return };
             if is_http2 {
+                // A gRPC client needs a gRPC status, so serve it briefly with a route that refuses every
+                // call.
                 let overloaded = async || (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "30")]);
                 let service = RequestService {
                     router: Router::new().fallback(overloaded),
-                    client: ClientName("".into()),
+                    client: ClientName("".into()), // That route does not read the name.
                     key: None,
                     deadlines: ConnectionDeadlines::new(Arc::clone(&self.bounds)),
                     bounds: Arc::clone(&self.bounds),
@@ -277,9 +291,10 @@ impl ConnectionContext {
             }
             // Clients do not accept a response before they have started to send a request.
             let first_read = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
-            if matches!(first_read, Ok(Ok(1..))) && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok()
-            {
-                close(transport, true).await;
+            let has_started_request = matches!(first_read, Ok(Ok(1..)));
+            if has_started_request && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok() {
+                let has_unread_input = true;
+                close(transport, has_unread_input).await;
             }
         };
         tokio::select! {
@@ -288,6 +303,7 @@ impl ConnectionContext {
         }
     }
 
+    /// Performs the TLS handshake, if TLS is configured. Counts a failure, and then returns `None`.
     async fn accept_transport(&self, stream: TcpStream) -> Option<Transport> {
         let Some(tls) = &self.tls else { return Some(Transport::Plain(stream)) };
         match timeout(self.bounds.handshake, tls.acceptor().accept(stream)).await {
@@ -323,21 +339,22 @@ fn classify_head_error(error: &hyper::Error) -> Option<TerminationReason> {
     }
 }
 
-/// Closes a connection without losing the response. If the response was sent `early`, before the end of the
-/// request, the remaining input is drained for a bounded time. Closing immediately would reset the connection
-/// and discard the response.
-async fn close(mut transport: Transport, early: bool) {
-    let shut = timeout(LINGER_TIMEOUT, transport.shutdown()).await;
+/// Closes a connection without losing the response. If the response was sent before the end of the request,
+/// the remaining input is drained for a bounded time. Closing immediately would reset the connection and
+/// discard the response.
+async fn close(mut transport: Transport, has_unread_input: bool) {
+    let shutdown_result = timeout(LINGER_TIMEOUT, transport.shutdown()).await;
     // Draining is needed only after an early response, and only if the client is still connected.
-    if !early || !matches!(shut, Ok(Ok(()))) {
+    let is_connected = matches!(shutdown_result, Ok(Ok(())));
+    if !has_unread_input || !is_connected {
         return;
     }
     let reading = async {
         let mut buffer = vec![0; 16 * 1024];
-        let mut left = LINGER_BYTES;
+        let mut remaining_bytes = LINGER_BYTES;
         while let Ok(Ok(read @ 1..)) = timeout(LINGER_TIMEOUT, transport.read(&mut buffer)).await {
-            left = left.saturating_sub(read);
-            if left == 0 {
+            remaining_bytes = remaining_bytes.saturating_sub(read);
+            if remaining_bytes == 0 {
                 break;
             }
         }

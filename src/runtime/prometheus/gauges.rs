@@ -86,7 +86,8 @@ impl GaugeQuery {
         )
     }
 
-    /// Returns the gauge's values at one of the times of a response. Pass the times in order.
+    /// Returns the gauge's values at one of the times of a response. Pass the times in order. With a
+    /// `missing` value, that value replaces NaN and the series that have recently left the result.
     pub fn read(
         &self,
         response: &Response<QueryResults>,
@@ -105,6 +106,7 @@ impl GaugeQuery {
             if value.is_infinite() {
                 return Err(QueryError::Infinite);
             }
+            // The gauge has its own name, so only the other labels identify a series.
             let mut labels = series.metric.clone();
             labels.remove("__name__");
             if values.insert(labels, value).is_some() {
@@ -114,17 +116,21 @@ impl GaugeQuery {
                 return Err(QueryError::TooManySeries);
             }
         }
+
+        // Just after an outage, the server may lack data, so an absent value is unknown and is not filled in.
         let is_recovering = recent.recovered_at.is_some_and(|recovered_at| at < recovered_at);
         let missing = if is_recovering { None } else { self.missing };
         let Some(missing) = missing else {
             values.retain(|_, value| !value.is_nan());
             return Ok(values);
         };
+
         recent.record(values.keys(), at);
         let value_of = |labels: &Labels| values.get(labels).copied().filter(|value| !value.is_nan());
         let mut filled = BTreeMap::from_iter(
             recent.last_seen.keys().map(|labels| (labels.clone(), value_of(labels).unwrap_or(missing))),
         );
+        // No series is known, so a single one without labels carries the value.
         if filled.is_empty() {
             filled.insert(Labels::new(), missing);
         }

@@ -132,12 +132,14 @@ impl CycleTracer {
         let Some(end) = stages.iter().map(|stage| stage.end).max() else { return };
         let trace = trace_id(cluster, cycle);
         let mut roots = roots.lock().unwrap_or_else(PoisonError::into_inner);
+        // Forget the oldest cycle, to bound memory.
         if roots.len() >= MAX_ROOT_SPANS && !roots.contains_key(&(cycle, cluster)) {
             roots.pop_first();
         }
         let root = *roots.entry((cycle, cluster)).or_insert_with(|| {
             let number = i64::try_from(cycle.number()).unwrap_or(i64::MAX);
             let root = CycleStage::new("cycle", start, end).with_attribute("quorate.cycle", number);
+            // In OpenTelemetry, an invalid parent ID marks a root span.
             queue_spans(exporter, trace, SpanId::INVALID, root)
         });
         for stage in stages {

@@ -86,6 +86,7 @@ pub(super) struct TraceExporter {
 pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, TracesError> {
     let endpoint = collector_endpoint(collector)?;
     let mut builder = opentelemetry_otlp::SpanExporter::builder().with_http();
+    // An HTTPS collector needs a client with this program's CA and proxy settings.
     if endpoint.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https")) {
         let (variable, ca) = ca_file_from_environment().unzip();
         let connector = https_connector(ca.as_deref())
@@ -182,17 +183,26 @@ struct CircuitBreakingExporter<E> {
 impl<E: SpanExporter> SpanExporter for CircuitBreakingExporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let was_down = self.breaker.is_down();
+        // While the collector is in backoff, the batch is dropped.
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let result = self.exporter.export(batch).await;
         if let Err(error) = &result {
             attempt.record_failure(error, None);
+            // Log only the first failure of an outage.
             if !was_down {
                 tracing::warn!(
                     target: LOG_TARGET, collector = self.collector, %error, "cannot export traces to the collector"
                 );
             }
-        } else if attempt.record_success() {
-            tracing::info!(target: LOG_TARGET, collector = self.collector, "exporting traces to the collector has recovered");
+        } else {
+            let has_recovered = attempt.record_success();
+            if has_recovered {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    collector = self.collector,
+                    "exporting traces to the collector has recovered"
+                );
+            }
         }
         result
     }

@@ -55,14 +55,15 @@ pub(super) fn start(
     tracing_subscriber::registry().with(spans).with(lines).try_init().map_err(LogsError::StartedTwice)
 }
 
+/// Parses a list of `target=level`. Unless the list sets a default level, that is `info`.
 fn parse_filter(filter: &str) -> Result<Targets, LogsError> {
     // Skip empty entries, which would be parsed as the level `error`.
-    let named: Vec<&str> = filter.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
-    let levels: Targets = if named.is_empty() {
+    let entries: Vec<&str> = filter.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
+    let levels: Targets = if entries.is_empty() {
         Targets::new()
     } else {
         let refused = |source| LogsError::Filter { filter: filter.to_owned(), source };
-        named.join(",").parse().map_err(refused)?
+        entries.join(",").parse().map_err(refused)?
     };
     Ok(if levels.default_level().is_none() { levels.with_default(LevelFilter::INFO) } else { levels })
 }

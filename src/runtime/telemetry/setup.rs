@@ -45,6 +45,7 @@ pub fn init(config: &TelemetryConfig) -> Result<TelemetryHandle, TelemetryError>
         None => None,
     };
     logs::start(config.log_format, &config.log_filter, exporter.as_ref().map(work_spans::span_export_layer))?;
+    // The exporter has already read the attributes, but a warning can be logged only now.
     if exporter.is_some() {
         resource::warn_about_malformed_attributes();
     }

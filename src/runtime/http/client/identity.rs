@@ -33,10 +33,12 @@ impl KeyIdentity {
         Self { key, authorization, pins: RwLock::default() }
     }
 
+    /// Requires the server at `address` to prove that it holds the key `server`, on all later requests.
     pub(super) fn pin(&self, address: &Uri, server: PublicKey) {
         let Some(origin) = canonical_origin(address) else { return };
         // Each change is a single insertion, so a poisoned lock is harmless.
         let mut pins = self.pins.write().unwrap_or_else(PoisonError::into_inner);
+        // The key is unchanged, so keep the open connections.
         if pins.get(&origin).is_some_and(|(pinned, _)| *pinned == server) {
             return;
         }

@@ -57,11 +57,13 @@ enum LoginEnd {
     PerhapsAt(usize),
 }
 
-/// Searches the part of a URL that follows its scheme.
+/// Finds the `@` that ends a login, in the part of a URL that follows its scheme.
 fn find_end_of_login(rest: &str) -> LoginEnd {
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    // The colons of an IPv6 address in brackets do not start a password.
     let may_have_password = authority.contains(':') && !authority.starts_with('[');
     match rest.rfind('@') {
+        // An `@` after the authority is either in the path, or ends a password that contains `/`, `?` or `#`.
         Some(last) if last > authority.len() && may_have_password => LoginEnd::PerhapsAt(last),
         Some(_) | None => authority.rfind('@').map_or(LoginEnd::None, LoginEnd::At),
     }
@@ -82,6 +84,7 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     if !text.contains('@') {
         return Cow::Borrowed(text);
     }
+    // Each later part starts right after a URL's scheme, which is at the end of `cleaned`.
     let mut parts = text.split("://");
     let mut cleaned = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -93,6 +96,7 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
         match login_end {
             LoginEnd::None => cleaned.push_str(part),
             LoginEnd::At(at) => cleaned.push_str(&part[at + 1..]),
+            // The removed text may have been a host and a path, so mark the omission.
             LoginEnd::PerhapsAt(at) => cleaned.extend(["...", &part[at..]]),
         }
     }

@@ -63,8 +63,10 @@ impl ProxyConnector {
         Self::new(proxy_url.unwrap_or_default(), read("NO_PROXY"))
     }
 
+    /// Returns the proxy for `server`, or `None` to connect directly.
     fn proxy_for(&self, server: &Uri) -> Result<Option<Intercept>, ProxyError> {
-        // `Matcher` ignores ports, and does not apply `*` to IP addresses.
+        // `Matcher` ignores the ports in `NO_PROXY` and does not apply `*` to IP addresses, so both are
+        // handled here.
         let port = server.port_u16().unwrap_or(443);
         let excluded: Vec<&str> =
             self.no_proxy.split([',', ' ']).filter_map(|entry| excluded_host(entry, port)).collect();
@@ -74,7 +76,8 @@ impl ProxyConnector {
         }
         let intercept =
             |url: &str| Matcher::builder().https(url).no(excluded.join(",")).build().intercept(server);
-        // `Matcher` treats a malformed address as unset. A valid one shows whether the server needs the proxy.
+        // `Matcher` returns `None` both for an excluded server and for a malformed proxy address. Trying a
+        // well-formed dummy address distinguishes the two.
         match intercept(proxy_url) {
             None if intercept("http://proxy.invalid").is_some() => Err(ProxyError::Malformed),
             proxy => Ok(proxy),
@@ -100,10 +103,12 @@ fn without_credentials(proxy: &Uri) -> String {
     format!("{}://{}{port}/", proxy.scheme_str().unwrap_or("http"), proxy.host().unwrap_or_default())
 }
 
+/// Opens a TCP connection to `server`, through a `CONNECT` tunnel if there is a proxy.
 async fn connect(server: Uri, proxy: Option<Intercept>) -> Result<Connection, BoxedError> {
     let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
+    tcp.enforce_http(false); // Accept `https://` addresses. The caller adds TLS.
     let Some(proxy) = proxy else { return Ok(tcp.oneshot(server).await?) };
+    // The tunnel supports neither SOCKS nor TLS to the proxy itself.
     if proxy.uri().scheme_str() != Some("http") {
         return Err(ProxyError::Unsupported(without_credentials(proxy.uri())).into());
     }

@@ -76,6 +76,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
+    /// Reads a token file, skipping blank lines and `#` comments. Fails if it holds no token.
     pub(super) fn read(path: &Path) -> Result<Self, ClientSettingsError> {
         let unreadable = |error| ClientSettingsError::Unreadable { path: path.to_owned(), error };
         let text =

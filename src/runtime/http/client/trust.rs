@@ -79,7 +79,8 @@ impl TrustStore {
             now,
             self.algorithms.all,
         ) {
-            // A self-signed certificate is often marked as a CA. It is trusted if exactly it is listed.
+            // A self-signed certificate is often marked as a CA, which webpki refuses for a server. Accept it
+            // if the user's CA file contains this very certificate.
             Err(error)
                 if is_marked_as_ca(&error) && self.listed.iter().any(|listed| listed == end_entity) =>
             {
@@ -176,6 +177,7 @@ pub fn explain(error: &Error) -> String {
         NotValidYetContext, UnknownIssuer,
     };
     let remedy = match error {
+        // The library's message would not help here, so it is left out.
         _ if is_marked_as_ca(error) => {
             return "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file, after getting it from the server's administrator"
                 .to_owned();

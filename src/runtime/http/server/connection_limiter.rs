@@ -71,6 +71,7 @@ impl Drop for ConnectionPermit {
         counts.total -= 1;
         if let Some(address_count) = counts.by_address.get_mut(&self.address) {
             *address_count -= 1;
+            // Remove the entry, so that the map does not grow with every address ever seen.
             if *address_count == 0 {
                 counts.by_address.remove(&self.address);
             }

@@ -133,23 +133,25 @@ impl ConnectionDeadlines {
     fn deadline(&self) -> Option<(Instant, TerminationReason)> {
         let state = self.lock_state();
         let bounds = &self.bounds;
-        let reading = match state.phase {
+        let phase_deadline = match state.phase {
             ConnectionPhase::Head => Some((state.since + bounds.header, TerminationReason::HeaderTimeout)),
             ConnectionPhase::Idle => Some((state.since + bounds.idle, TerminationReason::IdleTimeout)),
             ConnectionPhase::Answer => Some((state.since + bounds.answer, TerminationReason::AnswerNotTaken)),
-            ConnectionPhase::Exchange => None,
+            ConnectionPhase::Exchange => None, // The request's own timeouts apply.
         };
-        let writing = state.unsent.map(|unsent| {
+        // A blocked write is limited both in total and since its last progress.
+        let write_deadline = state.unsent.map(|unsent| {
             let at = (unsent.since + bounds.answer).min(unsent.progress + bounds.answer_stall);
             (at, TerminationReason::AnswerNotTaken)
         });
-        reading.into_iter().chain(writing).min_by_key(|(at, _)| *at)
+        phase_deadline.into_iter().chain(write_deadline).min_by_key(|(at, _)| *at)
     }
 
     /// Resolves when the connection misses a deadline.
     pub(super) async fn wait_for_timeout(&self) -> TerminationReason {
         loop {
             let now = Instant::now();
+            // A phase change moves the deadline without waking this task, so poll.
             let mut next = now + POLL_INTERVAL;
             if let Some((at, reason)) = self.deadline() {
                 if at <= now {

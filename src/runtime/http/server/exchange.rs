@@ -42,7 +42,8 @@ pub(super) struct RequestService {
 }
 
 impl RequestService {
-    /// Returns the response, and whether it was ready before the end of the request.
+    /// Routes a request, subject to the size limits and timeouts. Returns the response, and whether it was
+    /// ready before the end of the request.
     pub(super) async fn respond_within_limits(mut self, mut request: Request<Body>) -> (Response, bool) {
         request.extensions_mut().insert(self.client.clone());
         if let Some(key) = self.key {
@@ -54,7 +55,7 @@ impl RequestService {
             Some(TerminationReason::BodyTooLarge) if request.method() == axum::http::Method::POST => {
                 // Call the handler with a body that fails immediately, so that it can record the client's
                 // data loss.
-                let unreadable = request.map(|_| Body::new(Limited::new(Body::from("?"), 0)));
+                let unreadable = request.map(|_| failing_body());
                 drop(self.router.call(unreadable).await);
                 self.error_response(TerminationReason::BodyTooLarge)
             }
@@ -100,6 +101,7 @@ impl RequestService {
         if is_long_poll { self.bounds.long_poll } else { self.bounds.request }
     }
 
+    /// Counts a terminated request, and returns the response for it.
     pub(super) fn error_response(&self, reason: TerminationReason) -> Response {
         self.counters.record_termination(reason);
         let (status, why) = match reason {
@@ -111,6 +113,7 @@ impl RequestService {
             TerminationReason::BodyStalled | TerminationReason::BodyTimeout => {
                 (StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time")
             }
+            // Of these, only a request timeout gets a response. The others end the connection elsewhere.
             TerminationReason::RequestTimeout
             | TerminationReason::Full
             | TerminationReason::AddressFull
@@ -131,6 +134,11 @@ impl RequestService {
         }
         response
     }
+}
+
+/// Returns a body whose first read fails, because its one byte exceeds a limit of zero.
+pub(super) fn failing_body() -> Body {
+    Body::new(Limited::new(Body::from("?"), 0))
 }
 
 #[derive(Debug)]
@@ -203,6 +211,7 @@ impl HttpBody for ProgressTrackingBody {
         let now = Instant::now();
         {
             let mut state = self.progress.lock_state();
+            // The timeouts start at the first poll and at the first unanswered poll. Later polls keep them.
             state.first_polled_at.get_or_insert(now);
             state.waiting_since.get_or_insert(now);
         }

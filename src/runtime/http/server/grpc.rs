@@ -14,13 +14,16 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Frame, Incoming, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
 use tokio::{runtime::Handle, time::timeout};
 
-use super::{TerminationReason, exchange::RequestService};
+use super::{
+    TerminationReason,
+    exchange::{RequestService, failing_body},
+};
 
 /// Each method, with the path of its HTTP equivalent.
 const METHODS: [(&str, &str); 3] = [
@@ -104,12 +107,12 @@ impl Drop for UnreadCall {
         if let Some((service, head)) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            let failing = Body::new(Limited::new(Body::from("?"), 0));
-            runtime.spawn(service.respond_within_limits(Request::from_parts(head, failing)));
+            runtime.spawn(service.respond_within_limits(Request::from_parts(head, failing_body())));
         }
     }
 }
 
+/// Serves a gRPC call by converting it to the equivalent OTLP/HTTP request, and converting the response back.
 pub(super) async fn respond(service: RequestService, request: Request<Incoming>) -> Response {
     let (mut head, body) = request.into_parts();
     if !is_call(&head.headers) {
@@ -121,6 +124,8 @@ pub(super) async fn respond(service: RequestService, request: Request<Incoming>)
     };
     head.uri = Uri::from_static(path);
     head.headers.insert(header::CONTENT_TYPE, PROTOBUF);
+
+    // If the message never starts, dropping this guard makes the route record the client's data as lost.
     let mut unread = UnreadCall(Some((service.clone(), head.clone())));
     let (is_compressed, body) = match timeout(service.bounds.body_stall, MessageBody::open(body)).await {
         Ok(Some(message)) => message,
@@ -130,6 +135,7 @@ pub(super) async fn respond(service: RequestService, request: Request<Incoming>)
     unread.disarm();
 
     head.headers.insert(header::CONTENT_LENGTH, body.left.into());
+    // In gRPC, `grpc-encoding` replaces this header, and applies only to a message marked as compressed.
     head.headers.remove(header::CONTENT_ENCODING);
     let encoding = head.headers.remove("grpc-encoding");
     if is_compressed && let Some(encoding) = encoding {
@@ -156,6 +162,7 @@ async fn translate(response: Response) -> Response {
         503 => Code::Unavailable,
         _ => Code::Internal,
     };
+    // The ingest routes describe an error in protobuf, and the server's own limits describe it in JSON.
     let message = if head.headers.get(header::CONTENT_TYPE) == Some(&PROTOBUF) {
         Status::decode(body).ok().map(|status| status.message)
     } else {
@@ -170,6 +177,7 @@ async fn translate(response: Response) -> Response {
 
 fn success_response(message: &[u8]) -> Response {
     let length = u32::try_from(message.len()).expect("the size of a response is limited");
+    // The prefix is the flag 0, for an uncompressed message, and the length.
     let framed = Full::new(Bytes::from([&[0], &length.to_be_bytes()[..], message].concat()));
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", 0.into());
@@ -177,6 +185,7 @@ fn success_response(message: &[u8]) -> Response {
     ([(header::CONTENT_TYPE, GRPC)], body).into_response()
 }
 
+/// Builds a failed call's response, with its status in the headers and an optional retry delay.
 fn error_response(code: Code, message: &str, retry_after_seconds: Option<i64>) -> Response {
     let message: String = message.chars().take(MAX_MESSAGE_CHARS).collect();
     let mut metadata = vec![
@@ -209,10 +218,12 @@ pub struct MessageBody<B> {
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> MessageBody<B> {
-    /// Reads the prefix, and returns whether the message is compressed.
+    /// Reads the message's prefix. Returns whether the message is compressed, and the message as a body.
+    /// Returns `None` if the prefix is incomplete or invalid.
     pub async fn open(mut rest: B) -> Option<(bool, Self)> {
         let mut prefix = Vec::with_capacity(PREFIX_BYTES);
         let mut first = Bytes::new();
+        // The prefix may span frames. What remains of the last frame is the start of the message.
         while prefix.len() < PREFIX_BYTES {
             first = rest.frame().await?.ok()?.into_data().ok()?;
             let missing = PREFIX_BYTES - prefix.len();
@@ -242,6 +253,7 @@ where
                 let frame = ready!(Pin::new(&mut self.rest).poll_frame(context)).transpose()?;
                 match frame.map(Frame::into_data) {
                     Some(Ok(data)) => data,
+                    // A frame that is not data holds trailers, which also end the stream.
                     Some(Err(_)) | None if self.left == 0 => return Poll::Ready(None),
                     Some(Err(_)) | None => {
                         return Poll::Ready(Some(Err("the gRPC message is truncated".into())));

@@ -24,20 +24,23 @@ impl hyper::service::Service<Request<Incoming>> for RequestService {
     }
 }
 
+/// Serves one HTTP/1 request or gRPC call, and records that the connection has started its response.
 async fn respond(service: RequestService, request: Request<Incoming>) -> Response {
     let deadlines = Arc::clone(&service.deadlines);
-    let (mut response, early) = if grpc::is_call(request.headers()) {
-        // The Java SDK offers both HTTP versions over TLS, and also reads the status from the headers.
+    let (mut response, may_have_unread_body) = if grpc::is_call(request.headers()) {
+        // The Java SDK may send gRPC over HTTP/1 with TLS. It reads the status from the headers, so a success
+        // needs one there too.
         let mut response = Box::pin(grpc::respond(service, request)).await;
         let has_failed = *response.headers_mut().entry("grpc-status").or_insert(0.into()) != "0";
+        // A failed call may not have read its whole body.
         (response, has_failed)
     } else {
         service.respond_within_limits(request.map(Body::new)).await
     };
-    if early {
+    if may_have_unread_body {
         // Close the connection, so that the unread rest of the body is not parsed as the next request.
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    deadlines.on_response_ready(early);
+    deadlines.on_response_ready(may_have_unread_body);
     response
 }

@@ -51,15 +51,18 @@ pub(super) async fn is_requested(transport: &Transport) -> bool {
     }
 }
 
+/// Serves gRPC calls on one connection until the client closes it, it is idle for too long, or the server
+/// stops.
 pub(super) async fn serve(transport: Transport, service: RequestService, mut stop: watch::Receiver<bool>) {
     let bounds = Arc::clone(&service.bounds);
     let counters = Arc::clone(&service.counters);
-    let (calls, count) = watch::channel(None);
+    let (calls, call_count) = watch::channel(None);
     let respond = service_fn(move |request: hyper::Request<_>| {
         let service = service.clone();
         let call = CallGuard::start(&calls);
         service.counters.record_request();
         async move {
+            // The call counts as in progress until this future ends.
             let _call = call;
             if request.headers().len() > MAX_HEADERS {
                 return Ok(service.error_response(TerminationReason::HeadTooLarge));
@@ -76,6 +79,7 @@ pub(super) async fn serve(transport: Transport, service: RequestService, mut sto
         .initial_stream_window_size(MAX_UNREAD_BYTES)
         .initial_connection_window_size(MAX_UNREAD_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(transport), respond));
+    // Wait for a reason to shut down, which determines how long the remaining calls may take.
     let grace = tokio::select! {
         ended = &mut connection => {
             if ended.is_err_and(|error| is_protocol_error(&error)) {
@@ -83,7 +87,7 @@ pub(super) async fn serve(transport: Transport, service: RequestService, mut sto
             }
             return;
         }
-        reason = wait_until_idle(count, &bounds) => {
+        reason = wait_until_idle(call_count, &bounds) => {
             counters.record_termination(reason);
             LINGER_TIMEOUT
         }
@@ -100,6 +104,7 @@ fn is_protocol_error(error: &hyper::Error) -> bool {
     std::error::Error::source(error).is_some_and(|cause| !cause.is::<std::io::Error>())
 }
 
+/// Resolves when the connection has had no call in progress for too long.
 async fn wait_until_idle(
     mut calls: watch::Receiver<Option<usize>>,
     bounds: &ServerLimits,
@@ -107,11 +112,14 @@ async fn wait_until_idle(
     loop {
         let count = *calls.borrow_and_update();
         let (limit, reason) = match count {
+            // The first call has not arrived yet.
             None => (bounds.header, TerminationReason::HeaderTimeout),
             Some(0) => (bounds.idle, TerminationReason::IdleTimeout),
+            // Calls in progress have their own timeouts.
             Some(_) => (Duration::MAX, TerminationReason::IdleTimeout),
         };
-        if !matches!(timeout(limit, calls.changed()).await, Ok(Ok(()))) {
+        let has_count_changed = matches!(timeout(limit, calls.changed()).await, Ok(Ok(())));
+        if !has_count_changed {
             return reason;
         }
     }

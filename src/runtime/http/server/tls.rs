@@ -92,6 +92,8 @@ impl Tls {
             let loaded = read(&files)?;
             let expired = loaded.expires.filter(|expires| *expires <= wall_clock());
             let expired = expired.map(|at| TlsError::Expired { path: files.certificate.clone(), at });
+            // A reload keeps the previous certificate. At startup there is none, and a replica that clients
+            // cannot reach can still vote, so the expiry is only logged.
             match expired {
                 Some(error) if has_loaded_before.load(Relaxed) => return Err(error),
                 Some(error) => tracing::error!(
@@ -141,6 +143,7 @@ fn expiry_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
     }
 }
 
+/// Loads the certificate chain and its key, and builds a TLS acceptor from them.
 fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
     let malformed = |path: &Path, what, why: &dyn fmt::Display| TlsError::Malformed {
         path: path.to_owned(),
