@@ -151,9 +151,10 @@ pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResu
         grpc_port: None,
     };
     let mut ready = None;
+    // Nothing interrupts this cluster, but the sender must stay alive.
     let (_never, interrupted) = tokio::sync::watch::channel(false);
-    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |shown| {
-        if let DevClusterUpdate::Ready(info) = shown {
+    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |update| {
+        if let DevClusterUpdate::Ready(info) = update {
             ready = Some(info);
         }
     })
@@ -166,6 +167,8 @@ pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResu
     measured
 }
 
+/// Posts one sample at the end of each window, and measures the time until the resulting plan is certified,
+/// logged and applied.
 async fn measure_on_cluster(
     setting: &CycleBenchConfig,
     cluster: &mut DevCluster,
@@ -176,35 +179,38 @@ async fn measure_on_cluster(
         genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
     let client = HttpClient::new();
-    let mut seen = CycleEventTimes::default();
+    let mut event_times = CycleEventTimes::default();
     let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
-    let deadline = parameters.deadline.as_millis().div_ceil(parameters.window.as_millis());
-    let first_measured = first.index() + WINDOWS_BEFORE_KILL + deadline + WINDOWS_UNTIL_DOWN;
-    let last = first_measured + setting.cycles;
-    while window.index() < last {
+    // The first windows are not measured, so that a killed replica counts as down by then.
+    let deadline_windows = parameters.deadline.as_millis().div_ceil(parameters.window.as_millis());
+    let first_measured = first.index() + WINDOWS_BEFORE_KILL + deadline_windows + WINDOWS_UNTIL_DOWN;
+    let end_index = first_measured + setting.cycles;
+
+    while window.index() < end_index {
         let due = window.end_time(parameters.window).minus(LAST_SAMPLE_MARGIN);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
-        record_events_until(cluster, &mut seen, Instant::now() + wait).await;
+        record_events_until(cluster, &mut event_times, Instant::now() + wait).await;
         if setting.one_down && window.index() == first.index() + WINDOWS_BEFORE_KILL {
             kill_last_replica(setting, info)?;
         }
         if window.index() >= first_measured {
-            seen.sent.insert(window, Instant::now());
+            event_times.sent.insert(window, Instant::now());
         }
         post_sample(&client, &info.otlp, clock::wall_clock()).await?;
         window = window.next();
     }
-    record_events_until(cluster, &mut seen, Instant::now() + DRAIN_TIMEOUT).await;
-    let certified = seen.latencies_since_sample(&seen.certified);
-    let logged = seen.latencies_since_sample(&seen.logged);
-    let applied = seen.latencies_since_sample(&seen.applied);
+
+    record_events_until(cluster, &mut event_times, Instant::now() + DRAIN_TIMEOUT).await;
+    let certified = event_times.latencies_since_sample(&event_times.certified);
+    let logged = event_times.latencies_since_sample(&event_times.logged);
+    let applied = event_times.latencies_since_sample(&event_times.applied);
     Ok(CycleBenchResults {
         one_down: setting.one_down,
         window_ms: parameters.window.as_millis(),
         grace_ms: parameters.grace.as_millis(),
         settle_ms: parameters.settle.as_millis(),
-        missed: seen.sent.len().saturating_sub(applied.count),
+        missed: event_times.sent.len().saturating_sub(applied.count),
         certified,
         logged,
         applied,
@@ -230,6 +236,7 @@ struct CycleEventTimes {
 }
 
 impl CycleEventTimes {
+    /// Records the arrival time of an event. Every replica emits the same events, and the first one counts.
     fn record(&mut self, json: &str) {
         let now = Instant::now();
         match serde_json::from_str(json) {
@@ -278,10 +285,10 @@ impl CycleEventTimes {
     }
 }
 
-async fn record_events_until(cluster: &mut DevCluster, seen: &mut CycleEventTimes, until: Instant) {
-    while let Ok(shown) = tokio::time::timeout_at(until, cluster.next()).await {
-        if let DevClusterUpdate::Event { json, .. } = shown {
-            seen.record(&json);
+async fn record_events_until(cluster: &mut DevCluster, event_times: &mut CycleEventTimes, until: Instant) {
+    while let Ok(update) = tokio::time::timeout_at(until, cluster.next()).await {
+        if let DevClusterUpdate::Event { json, .. } = update {
+            event_times.record(&json);
         }
     }
 }

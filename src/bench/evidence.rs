@@ -72,6 +72,7 @@ impl BenchCommittee {
         self.sign(voter, StatementKind::Vote, &(View::new(1), Height::new(1), block))
     }
 
+    /// Measures the verification of evidence that a leader proposed a certificate with one invalid signature.
     fn measure_invalid_certificate(&self, size: CommitteeSize) -> InvalidCertificateTimes {
         // The last voter signs another block, which makes its signature invalid in the certificate.
         let block = |voter: ReplicaIndex| {
@@ -82,6 +83,7 @@ impl BenchCommittee {
             .take(size.quorum())
             .map(|voter| (voter, self.vote(voter, block(voter)).signature))
             .collect();
+        // A proposal carries the previous block's certificate and an optional timeout certificate.
         let certificates = borsh::to_vec(&((View::new(1), Height::new(1), Digest::ZERO, votes), None::<()>));
         let certificates = certificates.expect("writing to memory does not fail");
         let view = View::new(2);
@@ -97,6 +99,8 @@ impl BenchCommittee {
         }
     }
 
+    /// Returns the mean verification time in microseconds. With an `index`, only that signature of a
+    /// certificate is checked.
     fn time_verification(&self, evidence: &Evidence, index: Option<u16>) -> u64 {
         let clock = Stopwatch::start();
         for _ in 0..ITERATION_COUNT {
@@ -114,6 +118,7 @@ pub fn measure() -> EvidenceBenchResults {
     let offender = ReplicaIndex::new(0);
     let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
     let two_statements_us = four.time_verification(&Evidence::from_contradiction(offender, one, other), None);
+    // Measure a small and a large committee.
     let false_certificates = [4, 31]
         .map(BenchCommittee::new)
         .map(|members| members.measure_invalid_certificate(members.committee.size()));

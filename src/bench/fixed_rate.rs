@@ -54,7 +54,7 @@ impl fmt::Display for FixedRateBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = (self.taken.count + self.turned_away.count).max(1);
         #[expect(clippy::cast_precision_loss, reason = "a bench's requests are far below 2^52")]
-        let share = |quantiles: &Quantiles| 100.0 * quantiles.count as f64 / all as f64;
+        let percent_of_all = |quantiles: &Quantiles| 100.0 * quantiles.count as f64 / all as f64;
         let millis = |micros: u32| f64::from(micros) / 1e3;
         write!(
             f,
@@ -63,7 +63,7 @@ impl fmt::Display for FixedRateBenchResults {
         )?;
         for (status, quantiles) in [("200", &self.taken), ("429", &self.turned_away)] {
             if quantiles.count > 0 {
-                let share = share(quantiles);
+                let share = percent_of_all(quantiles);
                 let p50 = millis(quantiles.p50_us);
                 let p99 = millis(quantiles.p99_us);
                 let max = millis(quantiles.max_us);
@@ -87,30 +87,31 @@ pub async fn measure_fixed_rate(
 ) -> Result<FixedRateBenchResults, IngestBenchError> {
     let endpoint = EndpointProcess::start().await?;
     let bodies = RequestBodies::new(points_per_metric);
+    // One connection for every 10 requests per second, so that no request waits for an earlier response.
     let connections = usize::try_from(due_per_second / 10).unwrap_or(usize::MAX).clamp(1, MAX_CONNECTIONS);
-    let plan = RequestSchedule {
+    let schedule = RequestSchedule {
         started_at: Instant::now(),
         interval: Duration::from_secs(1) / due_per_second,
         requests: u64::from(due_per_second) * measure.as_secs(),
         next: Arc::default(),
     };
     let clients: Vec<_> = (0..connections)
-        .map(|_| tokio::spawn(post_on_schedule(endpoint.url.clone(), bodies.clone(), plan.clone())))
+        .map(|_| tokio::spawn(post_on_schedule(endpoint.url.clone(), bodies.clone(), schedule.clone())))
         .collect();
     let mut sent = RequestLatencies::default();
     for client in clients {
-        let one = client.await.map_err(|_| {
+        let client_latencies = client.await.map_err(|_| {
             EndpointProcess::endpoint_process_error("was not measured because a client task failed")
         })??;
-        sent.accepted.extend(one.accepted);
-        sent.rejected.extend(one.rejected);
-        sent.failed += one.failed;
+        sent.accepted.extend(client_latencies.accepted);
+        sent.rejected.extend(client_latencies.rejected);
+        sent.failed += client_latencies.failed;
     }
-    let elapsed = plan.started_at.elapsed();
+    let elapsed = schedule.started_at.elapsed();
     let peak_bytes = endpoint.usage()?.peak_bytes;
     endpoint.stop().await?;
     #[expect(clippy::cast_precision_loss, reason = "a bench's requests are far below 2^52")]
-    let sent_per_second = plan.requests as f64 / elapsed.as_secs_f64();
+    let sent_per_second = schedule.requests as f64 / elapsed.as_secs_f64();
     Ok(FixedRateBenchResults {
         what: "paced",
         points_per_request: bodies.points_per_request(),
@@ -148,15 +149,17 @@ struct RequestLatencies {
     failed: u64,
 }
 
+/// Sends requests from the shared schedule over one connection, each when it is due, and returns their
+/// latencies.
 async fn post_on_schedule(
     url: String,
     mut bodies: RequestBodies,
-    plan: RequestSchedule,
+    schedule: RequestSchedule,
 ) -> Result<RequestLatencies, IngestBenchError> {
     // A separate client has its own connection.
     let client = HttpClient::new();
     let mut sent = RequestLatencies::default();
-    while let Some((number, due)) = plan.reserve_next_request() {
+    while let Some((number, due)) = schedule.reserve_next_request() {
         tokio::time::sleep_until(due).await;
         let request = usize::try_from(number).unwrap_or_default();
         let body = bodies.body_at(request, clock::wall_clock()).to_vec();

@@ -73,9 +73,10 @@ pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Foo
     };
     let mut processes = BTreeMap::new();
     let mut otlp = String::new();
+    // Nothing interrupts this cluster, but the sender must stay alive.
     let (_never, interrupted) = tokio::sync::watch::channel(false);
-    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |shown| {
-        if let DevClusterUpdate::Ready(info) = shown {
+    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |update| {
+        if let DevClusterUpdate::Ready(info) = update {
             processes = info.processes;
             otlp = info.otlp;
         }
@@ -90,12 +91,15 @@ pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Foo
     };
     let measured = tokio::select! {
         measured = measure_processes(setting.measure, &mut cluster, &processes) => measured,
+        // Posting ends only with an error.
         failed = posting => failed.map(|never| match never {}).map_err(FootprintError::from),
     };
     cluster.stop(&mut |_| {}).await;
     measured
 }
 
+/// Waits for the warm-up, and then measures each process for the duration `measure`. `processes` maps names
+/// to process IDs.
 async fn measure_processes(
     measure: Duration,
     cluster: &mut DevCluster,

@@ -33,17 +33,22 @@ impl GrpcClient {
     /// Sends an encoded export request, and fails unless every point was accepted.
     pub(crate) async fn export(&self, message: &[u8]) -> Result<(), Failure> {
         let request = Request::post(EXPORT).header("content-type", "application/grpc").body(())?;
-        let (response, mut stream) = self.0.clone().ready().await?.send_request(request, false)?;
+        let ends_with_headers = false;
+        let (response, mut stream) =
+            self.0.clone().ready().await?.send_request(request, ends_with_headers)?;
         let uncompressed_flag = [0];
         let length = u32::try_from(message.len())?.to_be_bytes();
         let frame = [&uncompressed_flag[..], &length, message].concat();
-        stream.send_data(frame.into(), true)?;
+        let is_last_frame = true;
+        stream.send_data(frame.into(), is_last_frame)?;
+
         let (head, mut body) = response.await?.into_parts();
         let mut reply = Vec::new();
         while let Some(data) = body.data().await.transpose()? {
             body.flow_control().release_capacity(data.len())?;
             reply.extend(data);
         }
+        // A failed call has no message, and its status is in the headers.
         let reply =
             reply.get(PREFIX_BYTES..).ok_or_else(|| format!("the call failed: {:?}", head.headers))?;
         match ExportMetricsServiceResponse::decode(reply)?.partial_success {

@@ -171,6 +171,7 @@ pub async fn measure(
         driver.round.send_if_modified(|round| round.record(event, setting.targets));
         Ok::<_, HistoryBenchError>(())
     };
+    // Forwarding events ends only if the replica fails or the benchmark is interrupted.
     let result = tokio::select! {
         result = Box::pin(driver.run(setting, show)) => result,
         ended = Box::pin(replica.forward_events(record, interrupt)) => match ended? {
@@ -185,6 +186,7 @@ pub async fn measure(
     result
 }
 
+/// Writes the files of a cluster with one replica. Returns the replica's flags and the cluster's ID.
 fn prepare_cluster(
     setting: &HistoryBenchConfig,
     agent: &SecretKey,
@@ -248,6 +250,7 @@ impl RoundProgress {
 }
 
 impl HistoryBenchDriver {
+    /// Runs all rounds, and calls `show` with this process's memory usage after each.
     async fn run(
         &self,
         setting: &HistoryBenchConfig,
@@ -277,9 +280,12 @@ impl HistoryBenchDriver {
                 elapsed_ms: stopwatch.elapsed().as_millis(),
             });
         }
+        // Without a database, the replica serves only recent plans.
         if setting.has_database { self.check_all_plans_served(setting.plans.into()).await } else { Ok(()) }
     }
 
+    /// Triggers one plan for every target, sends the receipts, and waits until all of them are logged and
+    /// stored.
     async fn run_round(
         &self,
         setting: &HistoryBenchConfig,
@@ -290,12 +296,14 @@ impl HistoryBenchDriver {
         let mut round = self.round.subscribe();
         loop {
             self.post_backlogs(bodies).await;
+            // Post again if some targets still have no plan.
             if timeout(REPOST_DELAY, round.wait_for(|round| round.derived >= targets)).await.is_ok() {
                 break;
             }
         }
         drop(round.wait_for(|round| round.logged.len() >= targets).await);
         let logged = round.borrow().logged.clone();
+
         let mut senders = JoinSet::new();
         for plans in logged.chunks(targets.div_ceil(MAX_RECEIPTS_IN_FLIGHT)) {
             let receipts = plans.iter().map(|plan| self.receipt(plan, number)).collect();
@@ -305,6 +313,7 @@ impl HistoryBenchDriver {
         senders.join_all().await.into_iter().collect::<Result<(), _>>()?;
         drop(round.wait_for(|round| round.receipts >= targets).await);
         if setting.has_database {
+            // Wait until Postgres has caught up, so that pending writes do not count as memory.
             let height = self.status.borrow().height;
             let mut status = self.status.clone();
             drop(status.wait_for(|status| status.store.applied_height >= height).await);
@@ -316,7 +325,8 @@ impl HistoryBenchDriver {
     /// all of it.
     async fn post_backlogs(&self, bodies: &mut RequestBodies) {
         let url = format!("{}/v1/metrics", self.url);
-        // The monitor rejects points until it has caught up with a skip. This point matches no target.
+        // After the clock has jumped, the replica rejects points until it has caught up. A probe for a pool
+        // that does not exist detects when it is ready.
         let mut probe = backlog_requests(usize::MAX - 1..usize::MAX, 1, 0);
         loop {
             while ingest::post(&self.client, &url, probe.body_at(0, wall_clock())).await.is_err() {
@@ -378,6 +388,7 @@ fn skip_to_next_round() {
     clock::skip_ahead(window.start(WINDOW_LENGTH).minus(CLOCK_JUMP_MARGIN).since(now));
 }
 
+/// Signs and posts each receipt, and retries while the replica is overloaded.
 async fn send_receipts(
     client: HttpClient,
     url: String,

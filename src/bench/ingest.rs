@@ -205,6 +205,7 @@ pub(crate) fn attribute(key: &str, value: String) -> KeyValue {
     }
 }
 
+/// Builds request number `request`. It has its own metric names, and alternates between gauges and counters.
 fn build_metrics_request(request: usize, points_per_metric: usize) -> ExportMetricsServiceRequest {
     let metric = |number: usize| {
         let points = (0_i64..).take(points_per_metric).map(|point| NumberDataPoint {
@@ -264,7 +265,7 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
     let process = std::process::id();
     let mut time = clock::wall_clock();
     let mut monitor = new_monitor(time);
-    let mut open = WindowIndex::from_time(time, WINDOW_LENGTH);
+    let mut open_window = WindowIndex::from_time(time, WINDOW_LENGTH);
     let began = Instant::now();
     let before = ProcessUsage::read_for_process(process)?;
     let mut points = 0;
@@ -280,16 +281,16 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
             points += POINTS_PER_REQUEST;
         }
         time = time.plus(EXPORT_INTERVAL);
-        while time >= open.end_time(WINDOW_LENGTH) {
-            monitor.close(open).map_err(|error| IngestBenchError::NotCounted(error.to_string()))?;
-            open = open.next();
+        while time >= open_window.end_time(WINDOW_LENGTH) {
+            monitor.close(open_window).map_err(|error| IngestBenchError::NotCounted(error.to_string()))?;
+            open_window = open_window.next();
         }
     }
-    let processor = ProcessUsage::read_for_process(process)?.processor.saturating_sub(before.processor);
+    let cpu_time = ProcessUsage::read_for_process(process)?.processor.saturating_sub(before.processor);
     Ok(DecodeBenchResults {
         what: "decode_and_count",
         points_per_second: points_per_second(points, began.elapsed()),
-        processor_seconds_per_million: cpu_seconds_per_million_points(processor, points),
+        processor_seconds_per_million: cpu_seconds_per_million_points(cpu_time, points),
     })
 }
 
@@ -315,7 +316,7 @@ pub struct EndpointAddress {
 /// # Errors
 /// Returns [`IngestBenchError`] if it cannot listen or report its address.
 pub async fn serve_endpoint<E>(
-    say: impl FnOnce(&EndpointAddress) -> Result<(), E>,
+    report_address: impl FnOnce(&EndpointAddress) -> Result<(), E>,
 ) -> Result<(), IngestBenchError> {
     let listener = server::listen(([127, 0, 0, 1], 0).into()).await?;
     let url = format!("http://{}/v1/metrics", listener.local_addr()?);
@@ -323,24 +324,24 @@ pub async fn serve_endpoint<E>(
     let (router, _) = quorate_ingest::endpoint::routes(monitor.clone());
     let (stop, stopping) = watch::channel(false);
     let server = tokio::spawn(server::serve(listener, router, stopping));
-    let close = async move {
-        let mut open = WindowIndex::from_time(clock::wall_clock(), WINDOW_LENGTH);
+    let close_windows = async move {
+        let mut open_window = WindowIndex::from_time(clock::wall_clock(), WINDOW_LENGTH);
         loop {
-            let wait = open.end_time(WINDOW_LENGTH).since(clock::wall_clock());
+            let wait = open_window.end_time(WINDOW_LENGTH).since(clock::wall_clock());
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
             // There is no grace period here. A late sample for the closed window is rejected and reported.
-            if monitor.close(open).await.is_err() {
+            if monitor.close(open_window).await.is_err() {
                 return;
             }
-            open = open.next();
+            open_window = open_window.next();
         }
     };
-    say(&EndpointAddress { url }).map_err(|_| IngestBenchError::Door {
+    report_address(&EndpointAddress { url }).map_err(|_| IngestBenchError::Door {
         what: "cannot write its listening address to standard output".to_owned(),
     })?;
     let mut input = tokio::io::stdin();
     tokio::select! {
-        () = close => {}
+        () = close_windows => {}
         _ = input.read_u8() => {}
     }
     stop.send_replace(true);
@@ -409,6 +410,8 @@ pub async fn measure_grpc_endpoint(
     measure_transport(measure, connections, true).await
 }
 
+/// Posts from `connections` clients for the duration `measure`, over gRPC or HTTP, and measures the
+/// endpoint's process.
 async fn measure_transport(
     measure: Duration,
     connections: usize,
@@ -464,6 +467,8 @@ pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infalli
     }
 }
 
+/// Posts one request after another for the duration `measure`, starting with body number `first`, and returns
+/// their latencies.
 async fn post_for_duration(
     measure: Duration,
     url: String,
@@ -492,6 +497,7 @@ async fn post_for_duration(
     Ok(durations)
 }
 
+/// Posts an OTLP request, and fails unless every point is accepted.
 pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
     let answer = client.post(url, PROTOBUF_CONTENT_TYPE, body.to_vec(), RESPONSE_LIMITS).await?;
     let response = ExportMetricsServiceResponse::decode(answer.body);

@@ -67,6 +67,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
     let began = Instant::now();
     let before = endpoint.usage()?;
     let mut events = 0;
+    // Replay the recording repeatedly. Each round gets its own run IDs, so that its runs are new.
     let rounds = (0_usize..).flat_map(|round| templates.iter().map(move |template| (round, template)));
     for (round, template) in rounds {
         if began.elapsed() >= measure {
@@ -83,7 +84,9 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
             .replace(RUN_ID_PREFIX, &format!("{round:07x}"))
             .replace("warehouse.", &format!("warehouse{}.", round % DATABASE_COUNT));
         let answer = client.post(&url, "application/json", body, RESPONSE_LIMITS).await?;
-        if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|reported| reported["accepted"] == 1) {
+        let is_accepted =
+            serde_json::from_slice::<Value>(&answer.body).is_ok_and(|reported| reported["accepted"] == 1);
+        if !is_accepted {
             return Err(IngestBenchError::NotCounted(format!(
                 "an event was not accepted: the ingest endpoint responded with {}",
                 answer.status
@@ -92,6 +95,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
         events += 1;
     }
     let elapsed = began.elapsed();
+    // Events are analyzed after a delay, when their window closes. That work must be measured too.
     tokio::time::sleep(
         Duration::from_millis(PROCESSING_DELAY.plus(WINDOW_LENGTH).as_millis()) + Duration::from_secs(2),
     )

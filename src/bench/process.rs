@@ -51,6 +51,7 @@ impl ProcessUsage {
         })
     }
 
+    /// Parses the contents of a process's `stat` and `status` files, as described in proc(5).
     fn parse(stat: &str, status: &str) -> Result<Self, MissingField> {
         // The process name, in parentheses, may contain any character. The fields after it are numbered
         // from 3.

@@ -53,9 +53,10 @@ impl BenchClient {
 
     /// Submits commands until the configured number are in flight.
     pub(super) async fn top_up_commands(&mut self) -> Result<(), TaskExitedError> {
-        let most = (BATCH_BYTES / self.load.command_bytes).max(1);
+        let commands_per_batch = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
-            let commands = self.generate_commands(most.min(self.load.outstanding - self.in_flight.len()));
+            let commands =
+                self.generate_commands(commands_per_batch.min(self.load.outstanding - self.in_flight.len()));
             let numbers = self.next..self.next + commands.len() as u64;
             let now = Instant::now();
             self.next = numbers.end;
@@ -65,6 +66,7 @@ impl BenchClient {
         Ok(())
     }
 
+    /// Generates the next `count` commands, each of a sequence number and random bytes.
     fn generate_commands(&mut self, count: usize) -> Vec<Command> {
         let size = self.load.command_bytes.saturating_sub(COMMAND_HEADER_BYTES);
         let bodies = self.random.next_bytes(count * size);
@@ -79,11 +81,12 @@ impl BenchClient {
         let now = Instant::now();
         for command in payload.commands() {
             let number = command.head().try_into().map(u64::from_le_bytes);
-            let handed_over = number.ok().and_then(|number| self.remove_in_flight(number));
-            if let Some(handed_over) = handed_over
+            let submitted_at = number.ok().and_then(|number| self.remove_in_flight(number));
+            // Commits during the warm-up are not measured.
+            if let Some(submitted_at) = submitted_at
                 && self.measuring
             {
-                self.measured.add(now - handed_over);
+                self.measured.add(now - submitted_at);
             }
         }
     }

@@ -97,6 +97,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     for index in 0..setting.replicas {
         replicas.push(BenchReplicaProcess::start(index, setting, directory.path())?);
     }
+    // Each replica picks its own port, so collect all addresses before the replicas connect.
     let mut addresses = Vec::new();
     for replica in &mut replicas {
         let output = replica.receive(Duration::ZERO).await?;
@@ -111,6 +112,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     for replica in &mut replicas {
         replica.expect_message(&BenchReplicaMessage::Linked, Duration::ZERO).await?;
     }
+
     if setting.one_down
         && let Some(last) = replicas.pop()
     {
@@ -124,6 +126,8 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
         warm_up_ms: duration_to_millis(warm_up),
         measure_ms: duration_to_millis(setting.measure),
     };
+
+    // The first replica also runs the client.
     replicas[0].send(&BenchDriverCommand::Load(load)).await?;
     replicas[0].expect_message(&BenchReplicaMessage::Measuring, warm_up).await?;
     let before = CounterSnapshot::capture_counters(&mut replicas).await?;
@@ -155,8 +159,9 @@ struct CounterSnapshot {
 }
 
 impl CounterSnapshot {
+    /// Reads the resource usage and the counters of all replicas.
     async fn capture_counters(replicas: &mut [BenchReplicaProcess]) -> Result<Self, BenchError> {
-        let mut reading = Self {
+        let mut snapshot = Self {
             at: Instant::now(),
             counts: BenchReplicaCounters::default(),
             syncs: 0,
@@ -166,8 +171,8 @@ impl CounterSnapshot {
         };
         for replica in &mut *replicas {
             let usage = ProcessUsage::read_for_process(replica.id)?;
-            reading.cpu_time += usage.processor;
-            reading.peak_bytes = reading.peak_bytes.max(usage.peak_bytes);
+            snapshot.cpu_time += usage.processor;
+            snapshot.peak_bytes = snapshot.peak_bytes.max(usage.peak_bytes);
         }
         for (index, replica) in replicas.iter_mut().enumerate() {
             replica.send(&BenchDriverCommand::Count).await?;
@@ -175,16 +180,18 @@ impl CounterSnapshot {
             let BenchReplicaMessage::Counted(counts) = output else {
                 return Err(replica.unexpected_message_error(&output));
             };
-            reading.syncs += counts.syncs;
-            reading.sent_bytes += counts.sent_bytes;
+            snapshot.syncs += counts.syncs;
+            snapshot.sent_bytes += counts.sent_bytes;
+            // All replicas commit the same blocks, so only those of the client's replica are counted.
             if index == 0 {
-                reading.counts = counts;
+                snapshot.counts = counts;
             }
         }
-        Ok(reading)
+        Ok(snapshot)
     }
 }
 
+/// Computes rates from the difference between two snapshots.
 #[expect(clippy::cast_precision_loss, reason = "counters of some seconds are far below 2^52")]
 fn compute_results(
     setting: &ConsensusBenchConfig,
@@ -196,10 +203,11 @@ fn compute_results(
     let blocks = (after.counts.blocks - before.counts.blocks) as f64;
     let full_blocks = (after.counts.full_blocks - before.counts.full_blocks) as f64;
     let commands = (after.counts.commands - before.counts.commands) as f64;
-    let running = f64::from(setting.replicas - u16::from(setting.one_down));
-    let syncs = (after.syncs - before.syncs) as f64 / running;
-    let one_copy = commands * setting.command_bytes as f64 * (running - 1.0);
-    let sent = (after.sent_bytes - before.sent_bytes) as f64;
+    let running_replicas = f64::from(setting.replicas - u16::from(setting.one_down));
+    let syncs = (after.syncs - before.syncs) as f64 / running_replicas;
+    // Each command must reach every other running replica once.
+    let min_sent_bytes = commands * setting.command_bytes as f64 * (running_replicas - 1.0);
+    let sent_bytes = (after.sent_bytes - before.sent_bytes) as f64;
     let per_block = |count: f64| if full_blocks > 0.0 { count / full_blocks } else { 0.0 };
     ConsensusBenchResults {
         replicas: setting.replicas,
@@ -215,7 +223,7 @@ fn compute_results(
         cores: (after.cpu_time - before.cpu_time).as_secs_f64() / seconds,
         flushes_per_block: per_block(syncs),
         peak_bytes: after.peak_bytes,
-        wire_overhead: if one_copy > 0.0 { sent / one_copy - 1.0 } else { 0.0 },
+        wire_overhead: if min_sent_bytes > 0.0 { sent_bytes / min_sent_bytes - 1.0 } else { 0.0 },
         one_down: setting.one_down,
     }
 }
@@ -265,6 +273,8 @@ impl BenchReplicaProcess {
         written.map_err(|error| self.error(format!("cannot receive commands: {error}")))
     }
 
+    /// Reads the replica's next message. `busy` is how long the replica is expected to work before it
+    /// responds.
     async fn receive(&mut self, busy: Duration) -> Result<BenchReplicaMessage, BenchError> {
         let line = match tokio::time::timeout(busy + RESPONSE_TIMEOUT, self.stdout.next_line()).await {
             Ok(Ok(Some(line))) => line,

@@ -73,51 +73,52 @@ fn replica_secret_key(index: u16) -> SecretKey {
 /// # Errors
 /// Returns [`BenchReplicaError`] if the replica cannot start, or if it fails while running.
 pub async fn run<E>(
-    seat: BenchReplicaConfig,
-    mut say: impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
+    setting: BenchReplicaConfig,
+    mut send_to_driver: impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
 ) -> Result<(), BenchReplicaError<E>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    say(&BenchReplicaMessage::Listening { address }).map_err(BenchReplicaError::Say)?;
-    let mut orders = BufReader::new(tokio::io::stdin()).lines();
-    let addresses = match next_command(&mut orders).await? {
+    send_to_driver(&BenchReplicaMessage::Listening { address }).map_err(BenchReplicaError::Say)?;
+    let mut driver_input = BufReader::new(tokio::io::stdin()).lines();
+    let addresses = match next_command(&mut driver_input).await? {
         Some(BenchDriverCommand::Meet { addresses }) => addresses,
         Some(BenchDriverCommand::Load(_) | BenchDriverCommand::Count) => {
             return Err(BenchReplicaError::Order(
                 "the first command must provide the peer addresses".to_owned(),
             ));
         }
-        None => return Ok(()),
+        None => return Ok(()), // The driver has closed standard input.
     };
-    let (handles, consensus, links) = start(&seat, listener, addresses)?;
+    let (handles, consensus, links) = start(&setting, listener, addresses)?;
     let sender = links.sender();
     while !all_peers_connected(&sender) {
         tokio::time::sleep(LINK_POLL_INTERVAL).await;
     }
-    say(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
-    let obeyed = handle_commands(handles, &sender, &mut orders, &mut say).await;
-    let ended = consensus.await;
+    send_to_driver(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
+    let commands_result = handle_commands(handles, &sender, &mut driver_input, &mut send_to_driver).await;
+    let consensus_result = consensus.await;
     links.shutdown().await;
-    match ended {
-        Ok(Ok(())) => obeyed,
+    match consensus_result {
+        Ok(Ok(())) => commands_result,
         Ok(Err(_)) | Err(_) => Err(BenchReplicaError::TaskEnded),
     }
 }
 
 type ConsensusTaskHandle = JoinHandle<Result<(), JournalError>>;
 
+/// Opens the journal, and starts the links to the peers and the consensus task.
 fn start<E>(
-    seat: &BenchReplicaConfig,
+    setting: &BenchReplicaConfig,
     listener: TcpListener,
     peers: Vec<String>,
 ) -> Result<(ConsensusHandles, ConsensusTaskHandle, PeerLinks), BenchReplicaError<E>> {
-    let members = (0..seat.replicas).map(|index| replica_secret_key(index).public()).collect();
+    let members = (0..setting.replicas).map(|index| replica_secret_key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"quorate bench"), Epoch::new(1), members)?;
-    let committee = committee.with_protocol(seat.protocol);
-    let me = ReplicaIndex::new(seat.place);
-    let secret = replica_secret_key(seat.place);
+    let committee = committee.with_protocol(setting.protocol);
+    let me = ReplicaIndex::new(setting.place);
+    let secret = replica_secret_key(setting.place);
     let config = Config::new(committee.clone(), me, secret.clone());
-    let (mut opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
+    let (mut opened, _) = task::open(config, &setting.journal, Salt::new([0; SALT_BYTES]))?;
     opened.write_batches_on_arrival();
     let (links, inbox) = PeerLinks::start(LinksConfig {
         past: PastEpochs::default(),
@@ -141,80 +142,81 @@ fn all_peers_connected(links: &LinkSender) -> bool {
 }
 
 async fn next_command<E>(
-    orders: &mut Lines<BufReader<Stdin>>,
+    driver_input: &mut Lines<BufReader<Stdin>>,
 ) -> Result<Option<BenchDriverCommand>, BenchReplicaError<E>> {
-    let Some(line) = orders.next_line().await? else { return Ok(None) };
+    let Some(line) = driver_input.next_line().await? else { return Ok(None) };
     serde_json::from_str(&line).map(Some).map_err(|error| BenchReplicaError::Order(error.to_string()))
 }
 
+/// Executes the driver's commands, counts committed blocks and runs the client, until standard input closes.
 async fn handle_commands<E>(
     handles: ConsensusHandles,
     links: &LinkSender,
-    orders: &mut Lines<BufReader<Stdin>>,
-    say: &mut impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
+    driver_input: &mut Lines<BufReader<Stdin>>,
+    send_to_driver: &mut impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
 ) -> Result<(), BenchReplicaError<E>> {
     let ConsensusHandles { requests, mut events, status } = handles;
     let mut client: Option<BenchClient> = None;
     let mut counts = BenchReplicaCounters::default();
     loop {
         let due = client.as_ref().map(BenchClient::phase_deadline);
-        let turn = async {
+        let phase_end = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-                   order = next_command(orders) => match order? {
-                       Some(BenchDriverCommand::Load(load)) => {
-                           let mut new = BenchClient::new(load, requests.clone());
-                           new.top_up_commands().await?;
-                           client = Some(new);
-                       }
-                       Some(BenchDriverCommand::Count) => {
-                           counts.syncs = status.borrow().syncs;
-        counts.sent_bytes = links.status().peers.iter().map(|link| link.sent_bytes).sum();
-                           say(&BenchReplicaMessage::Counted(counts)).map_err(BenchReplicaError::Say)?;
-                       }
-                       Some(BenchDriverCommand::Meet { .. }) => {
-                           return Err(BenchReplicaError::Order("the peers are already connected".to_owned()));
-                       }
-                       None => return Ok(()),
-                   },
-                   event = events.recv() => match event {
-                       Some(ConsensusEvent::Committed(committed)) => {
-                           let payload = committed.block.payload();
-                           let commands = payload.commands().len() as u64;
-                           counts.blocks += 1;
-                           counts.full_blocks += u64::from(commands > 0);
-                           counts.commands += commands;
-                           if let Some(client) = &mut client {
-                               client.on_commit(payload);
-                               client.top_up_commands().await?;
-                           }
-                       }
-                       Some(
-                           ConsensusEvent::Endorsement { .. }
-                           | ConsensusEvent::PeerConnected(_)
-                           | ConsensusEvent::Stable(_)
-                           | ConsensusEvent::Diverged { .. }
-                           | ConsensusEvent::Installed { .. }
-                           | ConsensusEvent::Evidence(_),
-                       ) => {}
-                       None => return Err(BenchReplicaError::TaskEnded),
-                   },
-                   () = turn => {
-                       let phase = client.as_mut().map(BenchClient::advance_phase);
-                       let output = match phase {
-                           Some(ClientPhase::Measuring) => BenchReplicaMessage::Measuring,
-                           Some(ClientPhase::Measured(quantiles)) => {
-                               client = None;
-                               BenchReplicaMessage::Measured(quantiles)
-                           }
-                           None => continue,
-                       };
-                       say(&output).map_err(BenchReplicaError::Say)?;
-                   }
-               }
+            command = next_command(driver_input) => match command? {
+                Some(BenchDriverCommand::Load(load)) => {
+                    let mut new = BenchClient::new(load, requests.clone());
+                    new.top_up_commands().await?;
+                    client = Some(new);
+                }
+                Some(BenchDriverCommand::Count) => {
+                    counts.syncs = status.borrow().syncs;
+                    counts.sent_bytes = links.status().peers.iter().map(|link| link.sent_bytes).sum();
+                    send_to_driver(&BenchReplicaMessage::Counted(counts)).map_err(BenchReplicaError::Say)?;
+                }
+                Some(BenchDriverCommand::Meet { .. }) => {
+                    return Err(BenchReplicaError::Order("the peers are already connected".to_owned()));
+                }
+                None => return Ok(()),
+            },
+            event = events.recv() => match event {
+                Some(ConsensusEvent::Committed(committed)) => {
+                    let payload = committed.block.payload();
+                    let commands = payload.commands().len() as u64;
+                    counts.blocks += 1;
+                    counts.full_blocks += u64::from(commands > 0);
+                    counts.commands += commands;
+                    if let Some(client) = &mut client {
+                        client.on_commit(payload);
+                        client.top_up_commands().await?;
+                    }
+                }
+                Some(
+                    ConsensusEvent::Endorsement { .. }
+                    | ConsensusEvent::PeerConnected(_)
+                    | ConsensusEvent::Stable(_)
+                    | ConsensusEvent::Diverged { .. }
+                    | ConsensusEvent::Installed { .. }
+                    | ConsensusEvent::Evidence(_),
+                ) => {}
+                None => return Err(BenchReplicaError::TaskEnded),
+            },
+            () = phase_end => {
+                let phase = client.as_mut().map(BenchClient::advance_phase);
+                let output = match phase {
+                    Some(ClientPhase::Measuring) => BenchReplicaMessage::Measuring,
+                    Some(ClientPhase::Measured(quantiles)) => {
+                        client = None;
+                        BenchReplicaMessage::Measured(quantiles)
+                    }
+                    None => continue,
+                };
+                send_to_driver(&output).map_err(BenchReplicaError::Say)?;
+            }
+        }
     }
 }

@@ -55,6 +55,8 @@ struct BenchEngine {
     most_requests: usize,
 }
 
+/// Returns a mock engine that responds after [`ENGINE_LATENCY`]. Each path is a pool with one slot, until a
+/// PUT sets it to two.
 fn routes(engine: watch::Sender<BenchEngine>) -> Router {
     Router::new().fallback(async move |method: Method, uri: Uri, body: String| {
         engine.send_modify(|engine| {
@@ -72,6 +74,7 @@ fn routes(engine: watch::Sender<BenchEngine>) -> Router {
     })
 }
 
+/// Triggers a plan for each of `targets` pools, and measures how one agent applies them to a mock engine.
 pub(super) async fn measure_agent(
     setting: &FleetBenchConfig,
     targets: usize,
@@ -81,10 +84,11 @@ pub(super) async fn measure_agent(
     let engine = watch::Sender::<BenchEngine>::default();
     let mut server = JoinSet::new();
     server.spawn(axum::serve(listener, routes(engine.clone())).into_future());
+    let port_range = 0;
     FleetCluster::measure_on_new_cluster(
         setting,
         "agent",
-        0,
+        port_range,
         FleetSize::with_pool_count(targets),
         async |fleet| {
             let mut agent =
@@ -92,6 +96,7 @@ pub(super) async fn measure_agent(
             let window = FleetCluster::next_window();
             fleet.post(&mut backlog_requests(0..targets, 1, HIGH_BACKLOG), window).await?;
             let replicas = fleet.info.replicas.len();
+            // Every replica logs each target's receipt.
             while fleet.events.receipts < targets * replicas
                 && wall_clock() < reports_due_at(window).plus(PLAN_AND_RECEIPT_TIMEOUT)
             {
@@ -115,6 +120,7 @@ pub(super) async fn measure_agent(
     .await
 }
 
+/// Writes the configuration of an agent for the mock engine at `url`, and starts the agent.
 fn spawn_agent(directory: &Path, cluster: &ReadyInfo, url: &str) -> io::Result<Child> {
     let requests = format!(
         r#"

@@ -71,12 +71,13 @@ impl FleetCluster {
     ) -> Result<T, FleetError> {
         let directory = setting.folder.join(name);
         let policy = directory.join("policy.toml");
-        let unwritten = |error| DevError::Write { path: policy.clone(), error };
-        std::fs::create_dir_all(&directory).map_err(unwritten)?;
+        let write_error = |error| DevError::Write { path: policy.clone(), error };
+        std::fs::create_dir_all(&directory).map_err(write_error)?;
         let agent = generate_secret_key(&directory.join("agent.key"))?;
-        std::fs::write(&policy, shape.policy_file(&agent.public())).map_err(unwritten)?;
+        std::fs::write(&policy, shape.policy_file(&agent.public())).map_err(write_error)?;
         let asked = DevOptions {
             replicas: Some(setting.replicas),
+            // Each replica uses two ports: one for its peers and one for HTTP.
             base_port: Some(setting.base_port.saturating_add(port_range * 2 * setting.replicas)),
             otlp_port: Some(setting.otlp_port.saturating_add(port_range)),
             policy: Some(policy),
@@ -85,13 +86,14 @@ impl FleetCluster {
         let directory = DevDirectory::acquire(&directory.join("cluster")).map_err(DevError::from)?;
         let config = DevConfig { asked, ..DevConfig::default() };
         let mut ready = None;
-        let mut show = |shown| {
-            if let DevClusterUpdate::Ready(info) = shown {
+        let mut on_update = |update| {
+            if let DevClusterUpdate::Ready(info) = update {
                 ready = Some(*info);
             }
         };
         let mut interrupted = setting.interrupted.clone();
-        let cluster = Box::pin(DevCluster::start(directory, config, interrupted.clone(), &mut show)).await?;
+        let cluster =
+            Box::pin(DevCluster::start(directory, config, interrupted.clone(), &mut on_update)).await?;
         let info = ready.expect("a started cluster has reported its addresses");
         let mut fleet = Self { cluster, info, events: FleetEvents::default(), client: HttpClient::new() };
         let measured = tokio::select! {
@@ -111,8 +113,8 @@ impl FleetCluster {
     /// Records the cluster's events until the time `until`.
     pub(super) async fn wait(&mut self, until: UnixMillis) {
         let until = Instant::now() + Duration::from_millis(until.since(wall_clock()).as_millis());
-        while let Ok(shown) = timeout_at(until, self.cluster.next()).await {
-            if let DevClusterUpdate::Event { json, .. } = shown
+        while let Ok(update) = timeout_at(until, self.cluster.next()).await {
+            if let DevClusterUpdate::Event { json, .. } = update
                 && let Ok(event) = serde_json::from_str(&json)
             {
                 self.events.record(&event, wall_clock());

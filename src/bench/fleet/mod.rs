@@ -147,19 +147,21 @@ pub async fn run_scenarios(
 ) -> Result<(), FleetError> {
     let targets = setting.targets;
     let shape = FleetSize::with_pool_count(targets);
-    let twice = setting.rows.contains(&FleetScenario::Twice);
-    let asked = |row| twice || setting.rows.contains(&row);
-    let steady = async |is_asked: bool, name, port_range, shape, queues| {
+    let measures_doubling = setting.rows.contains(&FleetScenario::Twice);
+    // The doubling scenario needs the others as its baselines.
+    let is_needed = |row| measures_doubling || setting.rows.contains(&row);
+    let steady_cost_if = async |is_asked: bool, name, port_range, shape, queues| {
         if !is_asked {
             return Ok(None);
         }
         Box::pin(measure_steady_state(setting, name, port_range, shape, queues)).await.map(Some)
     };
 
+    // These clusters run in parallel, each in its own port range. With 0 queues, they get no telemetry.
     let (rest, more_targets, more_instances) = tokio::join!(
-        steady(asked(FleetScenario::Rest), "rest", 0, shape, 0),
-        steady(twice, "targets", 1, FleetSize { spare: targets, ..shape }, 0),
-        steady(twice, "instances", 2, FleetSize { policies: 2, ..shape }, 0),
+        steady_cost_if(is_needed(FleetScenario::Rest), "rest", 0, shape, 0),
+        steady_cost_if(measures_doubling, "targets", 1, FleetSize { spare: targets, ..shape }, 0),
+        steady_cost_if(measures_doubling, "instances", 2, FleetSize { policies: 2, ..shape }, 0),
     );
     let rest = rest?;
     let more_targets = more_targets?;
@@ -168,26 +170,28 @@ pub async fn run_scenarios(
         show(&FleetBenchResults::Rest { targets, cost });
     }
 
-    let (all, half) = tokio::join!(
-        steady(asked(FleetScenario::Series), "series", 0, shape, 2),
-        steady(twice, "half", 1, shape, 1)
+    // The full load has two queues per pool, and half of it has one.
+    let (full_load, half_load) = tokio::join!(
+        steady_cost_if(is_needed(FleetScenario::Series), "series", 0, shape, 2),
+        steady_cost_if(measures_doubling, "half", 1, shape, 1)
     );
-    let all = all?;
-    let half = half?;
+    let full_load = full_load?;
+    let half_load = half_load?;
     let (named, posted) = series_counts(targets, 2);
-    if let Some(cost) = all {
+    if let Some(cost) = full_load {
         show(&FleetBenchResults::Series { posted, named, cost });
     }
 
     let mut plans = None;
     let mut more_plans = None;
-    if asked(FleetScenario::Plans) {
+    if is_needed(FleetScenario::Plans) {
         let pools = |first| (first..targets).step_by(TARGETS_PER_PLAN);
         Box::pin(FleetCluster::measure_on_new_cluster(setting, "plans", 0, shape, async |fleet| {
             let first = measure_burst(fleet, pools(0)).await?;
             show(&FleetBenchResults::Plans(first));
             plans = Some(first.cost);
-            if twice {
+            if measures_doubling {
+                // Use twice as many pools, and other ones, because the first are still in their cooldown.
                 let second = measure_burst(fleet, pools(1).chain(pools(2))).await?;
                 show(&FleetBenchResults::Plans(second));
                 more_plans = Some(second.cost);
@@ -197,7 +201,7 @@ pub async fn run_scenarios(
         .await?;
     }
 
-    let ratios = [(all, half), (more_targets, rest), (more_plans, plans), (more_instances, rest)]
+    let ratios = [(full_load, half_load), (more_targets, rest), (more_plans, plans), (more_instances, rest)]
         .map(|(more, less)| Some(more?.processor_seconds / less?.processor_seconds));
     if let [Some(series), Some(targets), Some(plans), Some(instances)] = ratios {
         show(&FleetBenchResults::Twice { series, targets, plans, instances });

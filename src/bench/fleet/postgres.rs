@@ -21,6 +21,7 @@ use quorate_store::StorageBudget;
 use quorate_types::{Millis, WindowIndex};
 
 const QUEUES_PER_POOL: usize = 2;
+const MILLIS_PER_DAY: i64 = 86_400_000;
 
 /// The maximum time after the end of a window that the benchmark waits for the window to be stored in
 /// Postgres.
@@ -42,16 +43,18 @@ pub struct DatabaseGrowth {
     pub most_bytes: i64,
 }
 
+/// Posts random gauges for several windows, and extrapolates the growth of one replica's database to a day.
 pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
     let series = setting.targets * QUEUES_PER_POOL;
     let mut random = BenchRng::new(1);
-    // The values stay below the policy's threshold.
+    // The values lie between about -1,000,000 and 0, so they stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
+    let port_range = 0;
     FleetCluster::measure_on_new_cluster(
         setting,
         "postgres",
-        0,
+        port_range,
         FleetSize::with_pool_count(setting.targets),
         async |fleet| {
             let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
@@ -59,9 +62,10 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
             let last = first + u64::from(setting.windows);
             // Record the size after each window is stored. The first window also creates the day's tables.
             let mut sizes = Vec::new();
-            let mut next = first;
+            let mut next = first; // The next window to post.
             while sizes.last().is_none_or(|(window, _)| *window < last) {
                 if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW_LENGTH) {
+                    // Each series gets two samples in the window.
                     let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
                     fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
                     next += 1;
@@ -77,13 +81,14 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
             }
             let (from, before) = sizes[0];
             let (to, after) = sizes[sizes.len() - 1];
+            // A rate needs two different windows, and would be too low if any window lacked series.
             let is_incomplete = |window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series);
             if from == to || (from..=to).any(is_incomplete) {
                 return Err(FleetError::Behind { series });
             }
             Ok(DatabaseGrowth {
                 series,
-                bytes_per_day: (after - before) * 86_400_000
+                bytes_per_day: (after - before) * MILLIS_PER_DAY
                     / WINDOW_LENGTH.times(to - from).as_millis().cast_signed(),
                 most_bytes: StorageBudget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
             })

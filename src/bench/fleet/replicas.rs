@@ -42,12 +42,14 @@ impl UsageMeter {
         Ok(Self { started: wall_clock(), usage: fleet.resource_usage()? })
     }
 
+    /// Returns the replicas' resource usage since the meter was started.
     fn read(&self, fleet: &FleetCluster) -> Result<ReplicaCost, FleetError> {
         let now = wall_clock();
         let after = fleet.resource_usage()?;
-        let busy = |all: &[ProcessUsage]| all.iter().map(|usage| usage.processor.as_secs_f64()).sum::<f64>();
+        let cpu_seconds =
+            |all: &[ProcessUsage]| all.iter().map(|usage| usage.processor.as_secs_f64()).sum::<f64>();
         let replicas = f64::from(u16::try_from(after.len()).unwrap_or(u16::MAX));
-        let processor_seconds = (busy(&after) - busy(&self.usage)) / replicas;
+        let processor_seconds = (cpu_seconds(&after) - cpu_seconds(&self.usage)) / replicas;
         let time = std::time::Duration::from_millis(now.since(self.started).as_millis());
         Ok(ReplicaCost {
             core_percent: 100.0 * processor_seconds / time.as_secs_f64(),
@@ -59,8 +61,8 @@ impl UsageMeter {
 
 /// Returns the number of selected series and the total number of posted series, for `queues` queues per pool.
 pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize) {
-    let named = pools * queues;
-    (named, named + (named * UNUSED_SERIES_PER_USED_SERIES).next_multiple_of(POINTS_PER_REQUEST))
+    let selected = pools * queues;
+    (selected, selected + (selected * UNUSED_SERIES_PER_USED_SERIES).next_multiple_of(POINTS_PER_REQUEST))
 }
 
 /// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
@@ -71,14 +73,14 @@ pub(super) async fn measure_steady_state(
     shape: FleetSize,
     queues: usize,
 ) -> Result<ReplicaCost, FleetError> {
-    let (named, posted) = series_counts(shape.pools, queues);
-    let mut bodies = RequestBodies::with_request_count((posted - named) / POINTS_PER_REQUEST)
+    let (selected, posted) = series_counts(shape.pools, queues);
+    let mut bodies = RequestBodies::with_request_count((posted - selected) / POINTS_PER_REQUEST)
         .concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
     FleetCluster::measure_on_new_cluster(setting, name, port_range, shape, async |fleet| {
-        // A window is analyzed during the next one, and the first window with series costs more than later
-        // ones.
+        // Warm up first. A window is analyzed during the next one, so one window passes unmeasured. With
+        // series, a second one does, because their first window costs more than later ones.
         let first = FleetCluster::next_window().index();
-        let begin = first + if named == 0 { 1 } else { 2 };
+        let begin = first + if selected == 0 { 1 } else { 2 };
         let end = begin + u64::from(setting.windows);
         let mut post = async |fleet: &mut FleetCluster, windows: std::ops::Range<u64>| {
             for window in windows.map(WindowIndex::new) {
@@ -90,9 +92,10 @@ pub(super) async fn measure_steady_state(
         post(fleet, first..begin).await?;
         let meter = UsageMeter::start(fleet)?;
         post(fleet, begin..end).await?;
+        // These windows were analyzed during the measurement. If one lacks series, the cost would be too low.
         for window in (begin - 1..end - 1).map(WindowIndex::new) {
-            if fleet.events.series.get(&window) < Some(&named) {
-                return Err(FleetError::Behind { series: named });
+            if fleet.events.series.get(&window) < Some(&selected) {
+                return Err(FleetError::Behind { series: selected });
             }
         }
         meter.read(fleet)
@@ -129,22 +132,25 @@ pub(super) async fn measure_burst(
     fleet.post(&mut backlog_requests(pools, 1, HIGH_BACKLOG), window).await?;
     let due = reports_due_at(window);
     fleet.wait(due).await;
+    // Discard the events of an earlier burst.
     fleet.events = FleetEvents::default();
     let meter = UsageMeter::start(fleet)?;
     fleet.wait(due.plus(WINDOW_LENGTH)).await;
-    let logged = |received: &FleetEvents| received.logged.values().filter(|(by, _)| *by == replicas).count();
-    while logged(&fleet.events) < plans
+    let count_logged_everywhere =
+        |events: &FleetEvents| events.logged.values().filter(|(logged_by, _)| *logged_by == replicas).count();
+    // A plan that is not logged within the activation limit lapses, so a longer wait is pointless.
+    while count_logged_everywhere(&fleet.events) < plans
         && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW_LENGTH)
     {
         fleet.wait(wall_clock().plus(Millis::new(100))).await;
     }
-    let after =
+    let millis_after_due =
         |last: Option<&UnixMillis>| last.map(|at| at.since(due).as_millis()).ok_or(FleetError::NoPlans);
     Ok(PlanBurstResults {
         plans,
-        certified_ms: after(fleet.events.certified.values().max())?,
-        logged_ms: after(fleet.events.logged.values().map(|(_, at)| at).max())?,
-        lapsed: plans.saturating_sub(logged(&fleet.events)),
+        certified_ms: millis_after_due(fleet.events.certified.values().max())?,
+        logged_ms: millis_after_due(fleet.events.logged.values().map(|(_, at)| at).max())?,
+        lapsed: plans.saturating_sub(count_logged_everywhere(&fleet.events)),
         cost: meter.read(fleet)?,
     })
 }
