@@ -30,10 +30,12 @@ fn main() -> io::Result<()> {
         return Ok(());
     }
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return Ok(()) };
+    // If `git status` fails, the sources count as modified.
     let changes = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat());
     let suffix = if changes.is_some_and(|changes| changes.is_empty()) { "" } else { "-modified" };
     writeln!(cargo, "cargo::rustc-env=QUORATE_COMMIT={commit}{suffix}")?;
 
+    // Cargo must run this again when the commit or a source file changes.
     let head_files = ["HEAD", "logs/HEAD"].map(|name| git(&["rev-parse", "--git-path", name]));
     for input in head_files.iter().flatten().map(String::as_str).chain(SOURCES) {
         let path = Path::new(WORKSPACE).join(input);

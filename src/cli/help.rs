@@ -29,13 +29,14 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Other commands", &["version", "completions", "man", "api", "bench"]),
 ];
 
-/// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`], or with the first of them.
+/// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`]. Unless `lists_all` is
+/// set, it shows only the first [`FIRST_GROUPS`].
 pub(crate) fn group_commands_in_help(command: Command, lists_all: bool) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
-    let heading = *command.get_styles().get_header();
+    let heading_style = *command.get_styles().get_header();
     let shown_groups = if lists_all { COMMAND_GROUPS.len() } else { FIRST_GROUPS };
     for (title, names) in COMMAND_GROUPS.into_iter().take(shown_groups) {
-        let _ = writeln!(template, "{heading}{title}:{heading:#}");
+        let _ = writeln!(template, "{heading_style}{title}:{heading_style:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
             let _ =
@@ -43,7 +44,9 @@ pub(crate) fn group_commands_in_help(command: Command, lists_all: bool) -> Comma
         }
         template.push('\n');
     }
-    command.help_template(format!("{template}{heading}Options:{heading:#}\n{{options}}{{after-help}}"))
+    command.help_template(format!(
+        "{template}{heading_style}Options:{heading_style:#}\n{{options}}{{after-help}}"
+    ))
 }
 
 /// Print a shell completion script

@@ -137,6 +137,7 @@ pub fn main() -> ExitCode {
         Ok(command) => command,
         Err(failure) => return report_failure(&failure),
     };
+
     let mut words = Vec::from_iter(std::env::args_os());
     // Clap's `help` subcommand has no `--all` flag, so it is removed before parsing.
     let help_all_position =
@@ -150,6 +151,7 @@ pub fn main() -> ExitCode {
         Ok(line) => line,
         Err(error) => {
             output::print_parser_message(&error);
+            // Clap also returns `--help` and `--version` as errors, which go to standard output.
             return if error.use_stderr() { ExitCode::Usage } else { ExitCode::Done };
         }
     };

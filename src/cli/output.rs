@@ -113,7 +113,7 @@ impl CliOutput {
 
     /// Returns the receiver that prints a client's progress.
     pub(crate) fn progress(self) -> Progress {
-        // Printing the final result reports a closed output.
+        // Write errors are ignored here, because printing the final result reports them.
         Progress::new(move |level, message| match level {
             ProgressLevel::Step => drop(self.human_line(message)),
             ProgressLevel::Warning => drop(self.warn(message)),

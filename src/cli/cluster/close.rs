@@ -40,10 +40,12 @@ pub(crate) fn close_epoch(
     let mut member = Membership::read(&config).map_err(run::replica_failure)?;
     let draft = Draft::read(file).map_err(Failure::config_error)?;
     let closing = member.close(epoch).map_err(run::replica_failure)?;
+    // A cluster's first root does not record the rules version, so the genesis provides it.
     let rules = member.root.root().rules.unwrap_or(member.genesis.rules.number());
     let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
     draft.add_closing_statement(&closing, &member.root);
     draft.write(file).map_err(draft_failure)?;
+
     let replica = closing.vote.voter.to_string();
     let height = closing.vote.checkpoint.height;
     output.event(&EpochClosedEvent { epoch, replica, height, file: file.display().to_string() })?;

@@ -106,9 +106,10 @@ fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), &'static str> {
 pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let existing = Draft::read(&arguments.file).map_err(Failure::config_error)?;
     let mut draft = existing.unwrap_or_else(|| Draft::new(wall_clock().plus(ROOT_LIFETIME)));
+    // Every flag that needs a party requires `--party`, so the empty default is never used.
     let party = arguments.party.as_deref().unwrap_or_default();
-    let mut entries = draft.describe_entries();
-    add_members(&mut draft, party, arguments, &mut entries)?;
+    let mut earlier_entries = draft.describe_entries();
+    add_members(&mut draft, party, arguments, &mut earlier_entries)?;
     if let Some(file) = &arguments.policy {
         let policies = PolicyFile::read(file).map_err(Failure::config_error)?;
         check_parameters(policies.parameters()).map_err(Failure::config_error)?;
@@ -119,7 +120,8 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     add_relays(&mut draft, party, &arguments.relay)?;
     draft.write(&arguments.file).map_err(draft_failure)?;
 
-    warn_of_dropped_entries(&entries, &draft, output)?;
+    warn_of_dropped_entries(&earlier_entries, &draft, output)?;
+    // The draft may have no policies yet. The event below reports what is missing.
     if let Ok(genesis) = draft.parse_genesis()
         && let Some(warning) = uncarried_sources_warning(&genesis)
     {
@@ -145,6 +147,7 @@ fn add_relays(draft: &mut Draft, party: &str, relays: &[(String, PathBuf)]) -> R
         // Adding a relay replaces its entry, which must not drop the sources of an earlier flag.
         sources.extend(sources_by_key.remove(&ed25519).unwrap_or_default());
         sources_by_key.insert(ed25519, sources.clone());
+        // The key's prefix distinguishes the relays of one party.
         let name = format!("{party:.55}-{:.8}", ed25519.to_string());
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }
@@ -169,7 +172,8 @@ fn warn_of_dropped_entries(
     Ok(())
 }
 
-/// Also adds each member to `entries`, because a later flag may replace it.
+/// Adds the owner, replicas and operators that the flags name, each signed with its own key. Each is also
+/// recorded in `entries`, so that the caller can warn if a later flag replaces it.
 fn add_members(
     draft: &mut Draft,
     party: &str,
@@ -181,10 +185,12 @@ fn add_members(
         return Err(Failure::usage_error(anyhow::anyhow!("give --api once for each --replica")));
     }
     let kinds = RequestKind::ALL.iter().copied().filter(|kind| may.iter().any(|name| name == kind.as_str()));
+    // Without `--on` or `--may`, that part of the scope is `None`, which means unlimited.
     let scope = OperatorScope {
         targets: (!on.is_empty()).then(|| on.iter().map(|name| resolve_target_name(name)).collect()),
         requests: (!may.is_empty()).then(|| kinds.collect()),
     };
+
     let mut add = |role, name: &str, key: Signer, api: Option<&String>| {
         let scope = if role == KeyRole::Operator { scope.clone() } else { OperatorScope::UNLIMITED };
         let member =
@@ -193,8 +199,10 @@ fn add_members(
         entries.extend(draft.describe_entries());
         Ok::<_, Failure>(())
     };
+
     if let Some(file) = owner {
-        add(KeyRole::Owner, "", Signer::open(file)?, None)?;
+        let no_name = ""; // An owner has its party's name.
+        add(KeyRole::Owner, no_name, Signer::open(file)?, None)?;
     }
     for (index, (address, file)) in replica.iter().enumerate() {
         let key = read_secret_key(file).map_err(Failure::refusal_error)?;
@@ -226,18 +234,20 @@ impl From<DraftError> for Failure {
     }
 }
 
+/// Resolves the `--agent PATTERN=FILE` flags to a key for each matching target that has none in the policy
+/// file. If several flags match a target, the last one applies.
 fn read_agent_keys(
-    given: &[(String, PathBuf)],
+    agent_flags: &[(String, PathBuf)],
     policies: &PolicyFile,
     output: CliOutput,
 ) -> Result<BTreeMap<TargetId, PublicKey>, Failure> {
-    let lacking: Vec<&TargetId> = policies.targets_without_agent().collect();
+    let without_agent: Vec<&TargetId> = policies.targets_without_agent().collect();
     let mut agents = BTreeMap::new();
-    for (name, file) in given {
+    for (name, file) in agent_flags {
         let matching: Vec<&TargetId> =
-            lacking.iter().copied().filter(|target| matches_glob(name, target)).collect();
+            without_agent.iter().copied().filter(|target| matches_glob(name, target)).collect();
         if matching.is_empty() {
-            let near = suggestion_suffix(name, lacking.iter().map(|target| target.as_str()));
+            let near = suggestion_suffix(name, without_agent.iter().map(|target| target.as_str()));
             let error = anyhow::anyhow!(
                 "--agent {name}: this name matches none of the policy file's targets that still need \
                      an agent key{near}"

@@ -185,6 +185,7 @@ fn read_draft_rules_version(file: &Path) -> Option<u32> {
     Draft::read(file).ok()??.rules_version()
 }
 
+/// Returns the public key of the replica with a name such as `r3`.
 fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let index = replica.strip_prefix('r').and_then(|number| number.parse::<usize>().ok());
     let replicas = &root.root().replicas;
@@ -201,6 +202,7 @@ fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), &'static str> 
     Ok((address.to_owned(), PathBuf::from(file)))
 }
 
+/// Runs a membership subcommand. Those that edit the draft end with `propose`, which lists its changes.
 pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitCode, Failure> {
     match command {
         MembershipCommand::Show { replicas } => {
@@ -212,6 +214,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
             Ok(ExitCode::Done)
         }
         MembershipCommand::Propose { file, protocol, standby, rules, after, replicas } => {
+            // `--rules` overrides the version in the draft.
             let current = load_current_epoch(
                 rules.or_else(|| read_draft_rules_version(&file)),
                 after.as_deref(),
@@ -249,6 +252,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
                 let error = anyhow::anyhow!("the new replica needs --api HOST:PORT, as the others have one");
                 return Err(Failure::usage_error(error));
             }
+            // The new replica belongs to the same party as the one that it replaces.
             let party = draft.remove_replica(lost).map_err(draft_failure)?;
             let member = DraftMember {
                 party: &party,

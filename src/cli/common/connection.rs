@@ -58,9 +58,11 @@ impl AccessFlags {
 }
 
 impl ClusterFlags {
+    /// Returns the access to the selected replicas. The first call prints a note if they belong to a team
+    /// whose `quorate up` is not running.
     pub(crate) fn to_access(&self) -> ClusterAccess {
         static CHECKED: Once = Once::new();
-        // Some commands would retry for a minute without any output.
+        // Without the note, some commands would retry for a minute and print nothing.
         CHECKED.call_once(|| {
             if let Some(team) = self.access.team()
                 && self.replicas.is_empty()

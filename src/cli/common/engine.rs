@@ -95,6 +95,7 @@ impl EngineSourceArgs {
             || self.login.in_clear
     }
 
+    /// Returns how to reach the engine: by `--url`, or else through a kubeconfig if it runs in Kubernetes.
     pub(crate) fn to_source(&self, engine: EngineType) -> Result<EngineSource, Failure> {
         let usage = |text: &str| Err(Failure::usage_error(anyhow!("{text}")));
         if self.namespace.is_some() && !engine.has_namespaces() {

@@ -15,7 +15,7 @@ pub(crate) fn rewrite_file(path: &Path, text: &str) -> Result<(), Failure> {
     let replaced = fs::canonicalize(path).and_then(|path| {
         let before = fs::metadata(&path)?;
         replace_file(&path, text.as_bytes())?;
-        // Only root may give a file away, and only root would otherwise take it from its owner.
+        // Only the superuser may change a file's owner, so a failure here is normal and is ignored.
         drop(chown(&path, Some(before.uid()), Some(before.gid())));
         fs::set_permissions(&path, before.permissions())
     });

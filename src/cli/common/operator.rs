@@ -101,5 +101,6 @@ pub(crate) async fn submit_and_report(
     if event.lacks_stop_details {
         output.warn("the stop's reason and end were not recorded, because that needs rules 3; it lasts until you run `quorate resume`")?;
     }
+    // A stop that was resumed before the next head is committed, but its target is not stopped.
     Ok(if event.is_undone_stop() { ExitCode::Degraded } else { ExitCode::Done })
 }

@@ -48,6 +48,7 @@ impl fmt::Display for Printed<'_, PendingPlanEvent> {
             format_date(plan.expires_at)
         )?;
         write!(f, "  approvals  {}", ApprovalProgress(awaits))?;
+        // This operator's approval alone would not be enough, so show who else can approve.
         if awaits.missing_count() > 1 {
             let others = Vec::from_iter(others.iter().map(String::as_str)).join(", ");
             write!(f, "; operators of these owners can also approve: {others}")?;

@@ -31,7 +31,7 @@ const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", 
 /// The profile `default` is ignored if the flags name another root or other replicas, so clusters are never mixed.
 pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
     let arguments = RawArguments::of_process();
-    // An unusable profile must not affect a command that does not need it.
+    // Commands that need no profile return early, so that an unusable one cannot affect them.
     if arguments.is_any_of(&TEAM_COMMANDS) {
         if arguments.flag("--profile").is_some() {
             let error = anyhow::anyhow!("this command takes a directory as --dir, and no profile");
@@ -39,6 +39,7 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         }
         return Ok(command);
     }
+    // Services have their own keys and configuration files, and the others use nothing from a profile.
     if arguments.is_any_of(&SERVICES) || arguments.is_any_of(&WITHOUT_PROFILE) {
         return Ok(command);
     }
@@ -51,14 +52,17 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         None => read_default_profile(&arguments),
     };
     let Some(SelectedProfile { path, profile, team }) = selected else { return Ok(command) };
-    let beside = |file: Option<PathBuf>| file.map(|file| path.with_file_name("").join(file).into_os_string());
+    // Relative paths in a profile start at the profile's directory.
+    let resolve =
+        |file: Option<PathBuf>| file.map(|file| path.with_file_name("").join(file).into_os_string());
     let defaults = [
+        // A profile contains the root, so it also serves as the root file.
         ("QUORATE_ROOT", Some(path.clone().into_os_string())),
-        ("QUORATE_OPERATOR_KEY", beside(profile.operator_key)),
+        ("QUORATE_OPERATOR_KEY", resolve(profile.operator_key)),
         ("QUORATE_REPLICAS", (!profile.replicas.is_empty()).then(|| profile.replicas.join(",").into())),
         (POLICY_VARIABLE, team.map(|team| team.policy().into_os_string())),
-        ("QUORATE_CA", beside(profile.ca)),
-        ("QUORATE_TOKEN_FILE", beside(profile.token_file)),
+        ("QUORATE_CA", resolve(profile.ca)),
+        ("QUORATE_TOKEN_FILE", resolve(profile.token_file)),
     ];
     Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
 }
@@ -72,6 +76,7 @@ struct RawArguments {
 }
 
 impl RawArguments {
+    /// Reads this process's arguments, and extracts the subcommand names from them.
     fn of_process() -> Self {
         let words: Vec<OsString> = env::args_os().skip(1).take_while(|word| word != "--").collect();
         let mut subcommands = String::new();
@@ -84,6 +89,7 @@ impl RawArguments {
                 subcommands.push_str(name);
                 subcommands.push(' ');
             }
+            // These flags take a value, which must not be mistaken for a subcommand.
             follows_global_flag = ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
         }
         Self { words, subcommands }
@@ -122,6 +128,7 @@ struct SelectedProfile {
 fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
     let root = arguments.flag_or_variable("--root", "QUORATE_ROOT");
     let replicas = arguments.flag_or_variable("--replica", "QUORATE_REPLICAS");
+    // A directory that the environment names is used even if it is missing, which causes the warning below.
     let team = selects_team()
         .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
 
@@ -136,10 +143,12 @@ fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
         Some(team) => team.profile(),
         None => profile_path(Path::new(DEFAULT_PROFILE)).ok()?,
     };
+    // `--root` may belong to another cluster, for which the profile's key and addresses would be wrong.
     if root.is_some() || !path.exists() {
         return None;
     }
     let profile = Profile::read(&path);
+    // Replicas that the profile does not list may belong to another cluster too.
     if let Some(urls) = replicas
         && !profile.as_ref().is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()))
     {

@@ -44,6 +44,7 @@ impl RootFiles {
         Self { root, next_root: Vec::new() }
     }
 
+    /// Builds the chain of roots, starting from the pinned one and extending it in both directions.
     pub(crate) fn read(&self) -> Result<Roots, Failure> {
         let pinned = read_root(&self.root)?;
         let pinned_epoch = pinned.committee().epoch();
@@ -51,9 +52,11 @@ impl RootFiles {
         for path in &self.next_root {
             others.push((read_root(path)?.committee().clone(), path));
         }
+        // Each root is verified against its neighbour, so those nearest to the pinned epoch come first.
         others.sort_by_key(|(committee, _)| committee.epoch().number().abs_diff(pinned_epoch.number()));
         let mut roots = Roots::new(pinned);
         for (committee, path) in others {
+            // The same root may be given twice, or be the pinned one.
             if roots.committees().any(|known| known.root() == committee.root()) {
                 continue;
             }
@@ -79,6 +82,7 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
         Ok(verified) => return Ok(verified),
         Err(error) => error,
     };
+    // If no epoch accepts the document, the newest epoch's error is reported.
     let verified = roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok());
     verified.ok_or_else(|| invalid_file_failure(path, newest_error).with_hint(missing_roots_hint(roots)))
 }
@@ -103,10 +107,13 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
 /// Returns the reason why the root `next` must not succeed the root `before`, if any.
 /// Runs only the checks that need no network access.
 pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
+    // A root that is invalid in itself gives `None` here, because building or signing it reports that error.
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
     if let Err(refusal) = check_succession(before.committee(), &committee, next, Some(wall_clock())) {
         return Some(format!("the replicas would refuse this root: {refusal}"));
     }
+    // Clients learn of a root from replicas that keep their API address. That cannot be required after a lost
+    // quorum, with a single replica, or if the next root has no API addresses.
     let may_strand_clients = next.recovery.is_some()
         || before.root().replicas.len() == 1
         || next.replicas.iter().all(|replica| replica.api.is_none());
@@ -119,13 +126,14 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
 
 /// Returns a warning if clients that follow the roots could not learn of the root `next`.
 pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Option<String> {
-    let known: Vec<_> = before.root().replicas.iter().filter(|replica| replica.api.is_some()).collect();
-    let stay = known
+    let with_api: Vec<_> = before.root().replicas.iter().filter(|replica| replica.api.is_some()).collect();
+    let stay = with_api
         .iter()
         .filter(|old| next.replicas.iter().any(|new| (new.keyid, &new.api) == (old.keyid, &old.api)))
         .count();
+    // A client needs the new root from f + 1 replicas, so that one of them is honest.
     let needed = before.committee().size().weak_quorum();
-    (!known.is_empty() && stay < needed).then(|| {
+    (!with_api.is_empty() && stay < needed).then(|| {
         format!("agents, relays and operators would not find this root: {needed} replicas must keep their key and API address, but the draft keeps only {stay}")
     })
 }

@@ -26,7 +26,7 @@ pub(crate) struct InvalidFingerprint;
 const FINGERPRINT_DIGITS: usize = 32;
 
 /// Checks that the root matches the fingerprint that the owner entered, then adds the owner's signature to
-/// those already in `file`.
+/// those already in `file`. `before` is the current root, or `None` if `root` is a cluster's first.
 pub(crate) fn add_signature_to_file(
     file: &Path,
     root: &Root,
@@ -34,11 +34,11 @@ pub(crate) fn add_signature_to_file(
     before: Option<PredecessorRoot<'_>>,
     owner_key: &Path,
 ) -> Result<Envelope, Failure> {
-    let own = Digest::of(&root.to_bytes()).to_string();
-    if !own.starts_with(fingerprint) {
+    let root_digest = Digest::of(&root.to_bytes()).to_string();
+    if !root_digest.starts_with(fingerprint) {
         let error = anyhow::anyhow!(
             "the draft produces a root with a different fingerprint: {}",
-            format_fingerprint(&own)
+            format_fingerprint(&root_digest)
         );
         return Err(Failure::refusal_error(error)
             .with_hint("review the changes to the draft, then compare the fingerprint again"));
@@ -47,20 +47,24 @@ pub(crate) fn add_signature_to_file(
         return Err(invalid_file_failure(file, why)
             .with_hint("set a later `expires` in the draft, and compare the fingerprint again"));
     }
-    let earlier = match fs::read(file) {
+
+    let existing_envelope = match fs::read(file) {
         Ok(bytes) => Some(
             Envelope::from_json(&text_file::to_utf8(bytes))
                 .map_err(|error| invalid_file_failure(file, error))?,
         ),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None, // This is the first signature.
         Err(error) => {
             return Err(Failure::operation_error(
                 anyhow::Error::new(error).context(file.display().to_string()),
             ));
         }
     };
+
     let key = Signer::open(owner_key)?;
-    let signed = root.sign_with(before, earlier.as_ref(), key.public(), |message| key.sign(message));
+    let signed =
+        root.sign_with(before, existing_envelope.as_ref(), key.public(), |message| key.sign(message));
+    // The outer error is about the root and its file, and the inner one comes from the signer.
     let envelope =
         signed.map_err(|error| invalid_file_failure(file, error))?.map_err(Failure::refusal_error)?;
     replace_file(file, &envelope.to_json()).map_err(|error| {

@@ -42,6 +42,7 @@ pub(crate) fn parse_time(text: &str) -> Result<TypedTime, &'static str> {
     parse_in_zone(text, wall_clock(), TimeZone::try_system().ok())
 }
 
+/// Parses an age, a timestamp with an offset, or a civil time. `zone` is this machine's time zone, if known.
 fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<TypedTime, &'static str> {
     let text = text.trim();
     let from_timestamp = |time: Timestamp| {
@@ -50,9 +51,11 @@ fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<
     if let Some(ago) = parse_age(text) {
         return Ok(TypedTime { at: now.minus(ago), local: None });
     }
-    if let Ok(time) = text.parse() {
+    if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(TypedTime { at: from_timestamp(time)?, local: None });
     }
+
+    // The text has no offset, so it is a date or a time of day in some zone.
     let (text, zone) = match text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')) {
         Some(text) => (text.trim_end(), TimeZone::UTC),
         None => (text, zone.ok_or("this machine's time zone is unknown; add UTC to the time, or set TZ")?),
@@ -60,6 +63,7 @@ fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<
     let now = Timestamp::from_millisecond(now.as_millis().cast_signed())
         .map_err(|_| "this machine's clock is out of range")?;
     let time = parse_civil(text, &now.to_zoned_datetime(zone)).ok_or(EXPECTED)?;
+    // The local form is shown beside UTC only if the two differ.
     let local = (!time.offset().is_zero()).then(|| time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string());
     Ok(TypedTime { at: from_timestamp(time.timestamp())?, local })
 }

@@ -10,11 +10,12 @@ use quorate_documents::genesis::Genesis;
 use quorate_team::list_objects;
 use quorate_types::TargetId;
 
-/// The engine only makes the advice better, so it must not hold a command up.
+/// How long to wait for the engine's list. It only improves the advice, so it must not delay a command.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Finds the names in `genesis` that match no object. `known` is used unless a team's engine lists its objects.
+/// Finds the exceptions and freezes in `genesis` that match no object. They are compared with the objects
+/// that a team's engine lists, if that is needed and possible, and otherwise with `known`.
 pub(crate) async fn find(
     genesis: &Genesis,
     known: KnownObjects<'_>,
@@ -22,6 +23,7 @@ pub(crate) async fn find(
 ) -> Vec<UnmatchedName> {
     let has_exceptions = genesis.patterns().iter().any(|pattern| !pattern.names.except.is_empty());
     let mut listed = None;
+    // Objects that a pattern excludes never become members, so only the engine's list has them.
     let needs_list = has_exceptions || matches!(known, KnownObjects::None);
     if needs_list && let Some(team) = access.team() {
         let list = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list_objects(&team, genesis)));
@@ -32,6 +34,7 @@ pub(crate) async fn find(
     find_unmatched_names(genesis, listed.as_ref().map_or(known, KnownObjects::Listed))
 }
 
+/// Prints the unmatched names. One that nearly matches an object is probably a typo, so it is a warning.
 pub(crate) fn print(names: &[UnmatchedName], output: CliOutput) -> Result<(), Failure> {
     for UnmatchedName { text, is_near } in names {
         if *is_near {

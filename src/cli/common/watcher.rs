@@ -57,10 +57,12 @@ async fn is_only_local_service(cluster: &ClusterFlags) -> bool {
         service: String,
     }
 
+    // A team's directory, replicas or a root all show that the user means a cluster.
     let names_team = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
     if names_team || !cluster.replicas.is_empty() || cluster.access.root.is_some() {
         return false;
     }
+
     let client = HttpClient::new();
     let Ok(response) = client.get(&format!("http://{DEFAULT_WATCH_ADDRESS}/livez"), PROBE_LIMITS).await
     else {
@@ -71,6 +73,8 @@ async fn is_only_local_service(cluster: &ClusterFlags) -> bool {
     if !is_watcher {
         return false;
     }
+
+    // A running `quorate dev` takes precedence over the watcher.
     for url in DEV_REPLICA_URLS {
         if client.get(&format!("{url}/livez"), PROBE_LIMITS).await.is_ok() {
             return false;
@@ -86,7 +90,8 @@ pub(crate) fn team_url_file(root: Option<&Path>) -> Option<PathBuf> {
 }
 
 impl WatcherClient {
-    /// Returns the watcher of the team that the flags select, if it has one.
+    /// Returns the watcher of the team that the flags select, or `None` if there is no such team or watcher.
+    /// The watcher writes its URL to a file when it starts.
     pub(crate) fn of_team(access: &AccessFlags) -> Option<Result<Self, Failure>> {
         let file = team_url_file(access.root.as_deref())?;
         Some(match std::fs::read_to_string(file) {
@@ -111,6 +116,7 @@ impl WatcherClient {
         })
     }
 
+    /// Fetches and parses a JSON response from the watcher.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         #[derive(Deserialize)]
         struct ErrorBody {

@@ -65,6 +65,7 @@ pub(crate) fn run(arguments: AuditArgs, output: CliOutput) -> Result<ExitCode, F
     }
 }
 
+/// Exports the signed documents to an empty directory. The result is degraded if logged plans are missing.
 async fn export(
     ExportArgs { directory, replicas }: ExportArgs,
     output: CliOutput,
@@ -125,6 +126,7 @@ impl fmt::Display for Printed<'_, AuditReport> {
             )?;
             writeln!(f, "            the export declares that its database continued from a checkpoint")?;
         }
+        // The totals include the documents that could not be verified for lack of a key.
         let verified = requests - proposals_of_unknown_keys;
         writeln!(
             f,

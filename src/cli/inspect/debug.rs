@@ -96,31 +96,35 @@ impl std::fmt::Display for BundleWrittenEvent {
     }
 }
 
+/// Writes the version, the given files and each replica's responses to a new directory. A failed request only
+/// makes the result degraded, because the replica may be the thing that is broken.
 async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let BundleArguments { out: directory, config, logs, cluster } = arguments;
     let Connection { client, urls: replicas, .. } = cluster.to_access().connect().await?;
-    let unusable = |path: &Path, error: std::io::Error| {
+    let file_failure = |path: &Path, error: std::io::Error| {
         Failure::operation_error(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
     };
-    fs::create_dir(&directory).map_err(|error| unusable(&directory, error))?;
+    fs::create_dir(&directory).map_err(|error| file_failure(&directory, error))?;
     let mut written = BundleWrittenEvent { folder: directory.clone(), files: 0, missing: Vec::new() };
-    let mut put = |name: String, bytes: &[u8]| {
+    let mut add_file = |name: String, bytes: &[u8]| {
         let path = directory.join(name);
         written.files += 1;
-        fs::write(&path, bytes).map_err(|error| unusable(&path, error))
+        fs::write(&path, bytes).map_err(|error| file_failure(&path, error))
     };
-    put("version.txt".to_owned(), format!("quorate {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
+
+    add_file("version.txt".to_owned(), format!("quorate {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     for path in config.iter().chain(&logs) {
-        let text = read_tail(path).map_err(|error| unusable(path, error))?;
+        let text = read_tail(path).map_err(|error| file_failure(path, error))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        put(name, redact_urls(&text).as_bytes())?;
+        add_file(name, redact_urls(&text).as_bytes())?;
     }
+
     let mut missing = Vec::new();
     for (index, replica) in replicas.iter().enumerate() {
         let replica = ReplicaClient::new(client.clone(), replica);
         for (path, file) in BUNDLE_ENDPOINTS {
             match replica.get(path, MAX_RESPONSE_BYTES).await {
-                Ok(answer) => put(format!("replica-{index}-{file}"), &answer)?,
+                Ok(answer) => add_file(format!("replica-{index}-{file}"), &answer)?,
                 Err(error) => missing.push(format!("{}{path}: {error}", replica.url())),
             }
         }
@@ -141,17 +145,17 @@ fn read_tail(path: &Path) -> std::io::Result<String> {
 
 /// Redacts everything after the scheme in each URL that contains user information or a query string.
 fn redact_urls(text: &str) -> String {
-    let mut kept = String::new();
+    let mut redacted = String::new();
     let mut rest = text;
-    while let Some(found) = rest.find("://") {
-        let (before, after) = rest.split_at(found + 3);
+    while let Some(separator) = rest.find("://") {
+        let (before, after) = rest.split_at(separator + "://".len());
         let end = after.find(|character: char| character.is_whitespace() || "\"'".contains(character));
         let (address, next) = after.split_at(end.unwrap_or(after.len()));
-        kept.push_str(before);
-        kept.push_str(if address.contains(['@', '?']) { "(secret)" } else { address });
+        redacted.push_str(before);
+        redacted.push_str(if address.contains(['@', '?']) { "(secret)" } else { address });
         rest = next;
     }
-    kept + rest
+    redacted + rest
 }
 
 #[cfg(test)]

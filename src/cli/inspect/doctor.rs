@@ -43,10 +43,12 @@ pub(crate) struct DoctorArgs {
     cluster: ClusterFlags,
 }
 
+/// Checks this party's files, then the cluster, then a team's login to its engine, and prints all results.
 pub(crate) async fn run(
     DoctorArgs { dir, config, mut cluster }: DoctorArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
+    // The team's directory is the default only if the selected root is that team's.
     let dir = dir.unwrap_or_else(|| match selects_team() {
         Some(team) if cluster.access.root == Some(team.profile()) => team.path().to_owned(),
         Some(_) | None => ".".into(),
@@ -61,6 +63,7 @@ pub(crate) async fn run(
     if let Some(file) = config_file
         && let Some(config) = files::check_replica_file(&file, &mut report)
     {
+        // Without a profile or `--root`, the cluster checks below use the replica's root.
         let selected_root = cluster.access.root.get_or_insert_with(|| config.root_file.clone());
         if let Ok(selected) = read_root(selected_root)
             && let Ok(configured) = read_root(&config.root_file)
@@ -73,6 +76,7 @@ pub(crate) async fn run(
             );
         }
     }
+
     cluster::check(&cluster, &mut report).await;
     check_login(TeamDirectory::find(Some(&dir)).ok(), &mut report).await;
     report.print(output)
@@ -88,6 +92,7 @@ async fn check_login(team: Option<TeamDirectory>, report: &mut Report) {
                 for (pattern, permission) in permissions {
                     let detail = format!("{pattern}: {permission}");
                     match permission {
+                        // An unknown permission is not a problem that the user could fix.
                         Permission::Granted | Permission::Unknown(_) => report.pass("engine", detail),
                         Permission::Denied | Permission::DeniedForAll => {
                             report.warn("engine", detail, Permission::ADVICE);
@@ -98,6 +103,7 @@ async fn check_login(team: Option<TeamDirectory>, report: &mut Report) {
             Err(error) => report.warn("engine", error_chain(&error), "correct agent.toml"),
         }
     }
+    // This appears only if nothing above produced a result, for example without a team.
     report.otherwise_pass(
         "engine",
         "the agents' logins were not checked; run `quorate agent check` on their machines",

@@ -62,6 +62,8 @@ pub(crate) struct HistoryArgs {
     replicas: ClusterFlags,
 }
 
+/// Prints the newest entries of the replicas' merged history, together with the incidents of a team's
+/// watcher.
 pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let incidents = fetch_incidents(&arguments, output).await?;
     let HistoryArgs { since, until, target, policy, limit, replicas, .. } = arguments;
@@ -71,11 +73,14 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
     {
         return Err(Failure::usage_error(anyhow::anyhow!("--since {since} is after --until {until}")));
     }
+
+    // Show how the typed times were understood, because they may be relative or local.
     for (word, time) in [("since", &since), ("until", &until)] {
         if let Some(time) = time {
             output.human_line(format_args!("{word} {time}"))?;
         }
     }
+
     let millis = |time: Option<TypedTime>| time.map(|time| time.at.as_millis().to_string());
     let query =
         vec![("since", millis(since)), ("until", millis(until)), ("target", target), ("policy", policy)];
@@ -91,6 +96,8 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
     for missing in missing_parts(&pages, answers.needed) {
         output.warn(format_args!("the history lacks {missing}"))?;
     }
+
+    // The limit applies to the entries and the incidents together.
     let total = lines.len() + incidents.len();
     let skipped = total.saturating_sub(limit as usize);
     if has_more || skipped > 0 {
@@ -134,7 +141,9 @@ async fn fetch_incidents(
     arguments: &HistoryArgs,
     output: CliOutput,
 ) -> Result<VecDeque<IncidentEvent>, Failure> {
+    // In JSON, incidents are records of another form, so scripts must ask for them.
     let wants_incidents = arguments.incidents || output.format() != OutputFormat::Jsonl;
+    // Incidents belong to pipelines, so none matches `--policy`.
     if arguments.policy.is_some() || !wants_incidents {
         return Ok(VecDeque::new());
     }
@@ -146,6 +155,7 @@ async fn fetch_incidents(
             VecDeque::new()
         }
     };
+    // A pipeline's name is the last part of its target's name.
     incidents.retain(|IncidentEvent { time_ms, name, .. }| {
         arguments.since.as_ref().is_none_or(|since| since.at <= *time_ms)
             && arguments.until.as_ref().is_none_or(|until| *time_ms <= until.at)

@@ -85,6 +85,7 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
             return Err(Failure::operation_error(anyhow::anyhow!("{url} has no target named {wanted}")));
         }
     }
+
     let heads = replica.fetch_heads().await?;
     let roots = match root {
         Some(pinned) => {
@@ -93,6 +94,8 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         None => None,
     };
     let heads = parse_heads(url, heads, roots.as_ref())?;
+
+    // In a large fleet, targets with neither a plan (cycle 0) nor a stop appear only in the JSON output.
     let is_left_out = |status: &TargetStatus| {
         targets.len() > MAX_IDLE_TARGETS && status.seq == CycleNumber::ZERO && status.stopped_by.is_empty()
     };
@@ -100,7 +103,7 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     if left_out > 0 {
         output.human_line(format_args!("targets without a plan: {left_out}; `-o jsonl` lists them"))?;
     }
-    let mut shown = 0;
+    let mut plans_shown = 0;
     for status in &targets {
         let summary = TargetSummaryLine::new(status, &heads, roots.is_some());
         if is_left_out(status) {
@@ -113,10 +116,10 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
-        shown +=
+        plans_shown +=
             print_plans(&replica, &status.target, arguments.limit.into(), roots.as_ref(), output).await?;
     }
-    if shown == 0 {
+    if plans_shown == 0 {
         output.human_line("no plans yet")?;
     }
     Ok(ExitCode::Done)
@@ -136,7 +139,8 @@ async fn print_plans(
         output.event(&UnavailableLine { target, reason })?;
     }
     let count = plans.len();
-    // A plan has about four entries. A replica of an earlier release has none.
+    // The history provides each plan's results. A plan has about four entries, so eight each leave a margin.
+    // Errors are ignored, because a replica of an earlier release serves no history.
     let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
     let page = fetch_newest(replica.clone(), query, 8 * count).await;
     let history = page.map(|page| page.entries).unwrap_or_default();
@@ -194,16 +198,16 @@ struct TargetSummaryLine<'a> {
 
 impl<'a> TargetSummaryLine<'a> {
     fn new(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
-        let named = heads.iter().find_map(|head| {
+        let head_and_mode = heads.iter().find_map(|head| {
             let entry = head.targets.iter().find(|entry| entry.target == status.target)?;
             Some((head, entry.mode))
         });
         Self {
             target: &status.target,
-            mode: named.map(|(_, mode)| mode),
-            head: named.map(|(head, _)| head.number),
-            time_ms: named.map(|(head, _)| head.time),
-            verified: verified && named.is_some(),
+            mode: head_and_mode.map(|(_, mode)| mode),
+            head: head_and_mode.map(|(head, _)| head.number),
+            time_ms: head_and_mode.map(|(head, _)| head.time),
+            verified: verified && head_and_mode.is_some(),
             stopped_by: &status.stopped_by,
             awaits: status.awaits.as_ref(),
         }
@@ -284,6 +288,7 @@ impl PlanResults {
 }
 
 impl LoggedPlanLine {
+    /// Parses a plan. With `roots`, it also verifies the certificate and names the signers as replicas.
     fn from_envelope(envelope: Envelope, roots: Option<&Roots>) -> Result<Self, Failure> {
         if let Some(roots) = roots {
             let certified =
@@ -341,7 +346,8 @@ impl fmt::Display for LoggedPlanLine {
             plan.desired,
             Utc(issued)
         )?;
-        // Without a root, print only a count: the key IDs are unverified and too long to read.
+        // A name such as `r0` needs its epoch if that is over. Without a root, only a count is printed,
+        // because the key IDs are unverified and too long to read.
         if self.is_of_earlier_epoch {
             write!(f, "signed by {} of epoch {}", self.signers.join(", "), plan.epoch)
         } else if self.verified {

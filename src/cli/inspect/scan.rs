@@ -69,6 +69,7 @@ pub(crate) struct ScanArgs {
     source: EngineSourceArgs,
 }
 
+/// Reads the engine, and prints a verdict for each pipeline. The result is degraded if any is not well.
 pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let since = arguments.since.as_ref().map(|since| since.at);
     if since.is_some_and(|since| since > wall_clock()) {
@@ -80,6 +81,8 @@ pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCo
     let url = connector.url();
     let failure = |error| read_failure(error, arguments.engine, &arguments.source.login);
     let (reader, product) = connector.connect(Purpose::Scan).await.map_err(failure)?;
+
+    // Read only as much history as the requested output needs.
     let depth = match (since, &arguments.html) {
         (Some(since), _) => Depth::Since(since),
         (None, Some(_)) => Depth::RecentRuns,
@@ -96,7 +99,8 @@ pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCo
     for note in report.ineffective_settings() {
         output.beside_document().warn(note)?;
     }
-    // The page comes first, so that it is written even if the reader of the output exits early.
+    // The page is written first, in case the reader of the output exits early. An error in writing it is
+    // returned last, so that the report is still printed.
     let written = arguments
         .html
         .as_deref()
@@ -127,7 +131,8 @@ pub(crate) async fn print_engines(path: &Path, output: CliOutput) -> Result<(), 
     Ok(())
 }
 
-/// Returns whether the first engine of a watcher's file lists no pipeline, or does not let this login list them.
+/// Returns whether the first engine of a watcher's file lists no pipeline, or does not let this login list
+/// them. Any other error proves nothing, and gives `false`.
 pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
     let Ok(file) = WatchFile::read(path) else { return false };
     let Some(engine) = file.engines.first() else { return false };
@@ -159,6 +164,7 @@ fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
     }
 }
 
+/// Converts an error from the engine into a failure, with a hint at the flag that is probably wrong.
 fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs) -> Failure {
     if error.is_denied() {
         let hint = if engine.is_in_cluster() {
@@ -182,6 +188,7 @@ fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs
         RequestError::Http(_) => {
             format!("check that the address is {}, and that {} is running", engine.address(), engine.server())
         }
+        // These three responses suggest that something other than the engine's API is at that address.
         RequestError::Refused { is_from_api: false, status, .. } if !status.is_server_error() => wrong_url(),
         RequestError::Refused { status, .. } if status.is_redirection() => wrong_url(),
         RequestError::Malformed { .. } => wrong_url(),

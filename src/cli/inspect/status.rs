@@ -83,8 +83,9 @@ pub struct StatusArgs {
     cluster: ClusterFlags,
 }
 
-/// Queries all replicas and prints their status.
+/// Prints the status of a standalone watcher, or else that of a team's pipelines and of all replicas.
 pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    // These flags concern only the replicas, so no watcher is asked.
     let is_about_replicas = arguments.dependencies || arguments.wait_whole.is_some();
     if !is_about_replicas && let Some(watcher) = arguments.watcher.connect(&arguments.cluster).await? {
         return show_watcher(&watcher, output).await;
@@ -95,8 +96,10 @@ pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, F
     Ok(if code == ExitCode::Done && !are_pipelines_well { ExitCode::Degraded } else { code })
 }
 
-/// Prints the incidents of the team's watcher, if there is one. Returns whether nobody is needed for them.
+/// Prints the incidents of the team's watcher, if there is one. Returns `false` if the watcher is unreachable
+/// or reports a problem.
 async fn show_pipelines(arguments: &StatusArgs, output: CliOutput) -> Result<bool, Failure> {
+    // In JSON, incidents are a record of another form, so scripts must ask for them.
     if output.format() == OutputFormat::Jsonl && !arguments.incidents {
         return Ok(true);
     }
@@ -117,6 +120,7 @@ async fn show_pipelines(arguments: &StatusArgs, output: CliOutput) -> Result<boo
     }
 }
 
+/// Queries all replicas, prints the view that the flags select, and returns the exit code for their health.
 async fn show_replicas(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Connection { client, urls, .. } = arguments.cluster.to_access().connect().await?;
     for url in &arguments.beside {
@@ -137,11 +141,13 @@ async fn show_replicas(arguments: StatusArgs, output: CliOutput) -> Result<ExitC
         output.human_line(StatusTable(&escape_texts(&lines)))?;
     } else if output.format() == OutputFormat::Human {
         output.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
+        // This sends more requests, which are pointless if no replica responds.
         if lines.iter().any(|line| line.response.is_ok()) {
             unmatched::print_for_cluster(&arguments.cluster, output).await?;
         }
     }
 
+    // `--wait-ready` is for rolling restarts, where success means that the next replica may be restarted.
     let is_rollout = arguments.wait_whole.is_some();
     let code = exit_code(&lines, &health, is_rollout);
     if is_rollout
@@ -164,10 +170,10 @@ async fn wait_until_ready(
     output: CliOutput,
 ) -> Vec<ReplicaStatusResult> {
     let mut lines = fetch_all_statuses(client, urls).await;
-    let late = lines.iter().filter(|line| !line.is_fully_ready());
-    let late: Vec<&str> = late.map(|line| line.url.as_str()).collect();
-    if !late.is_empty() && output.format() == OutputFormat::Human {
-        print_error(format_args!("waiting up to {seconds} s for {}", late.join(", ")));
+    let not_ready = lines.iter().filter(|line| !line.is_fully_ready());
+    let not_ready: Vec<&str> = not_ready.map(|line| line.url.as_str()).collect();
+    if !not_ready.is_empty() && output.format() == OutputFormat::Human {
+        print_error(format_args!("waiting up to {seconds} s for {}", not_ready.join(", ")));
     }
     let stopwatch = Stopwatch::start();
     while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
@@ -206,7 +212,8 @@ async fn show_watcher(watcher: &WatcherClient, output: CliOutput) -> Result<Exit
     Ok(if status.is_healthy() { ExitCode::Done } else { ExitCode::Degraded })
 }
 
-/// During a rollout, the state of policies, agents and sources must not keep the next replica from restarting.
+/// Returns the exit code for the cluster's health. During a rolling restart only the replicas count, because
+/// problems of policies, agents and sources must not keep the next replica from restarting.
 fn exit_code(lines: &[ReplicaStatusResult], health: &Health, is_rollout: bool) -> ExitCode {
     if lines.iter().all(|line| line.response.is_err()) {
         return ExitCode::Failed;

@@ -59,6 +59,7 @@ fn explain_refusal(error: DocumentsRefusal, plan: &[u8], roots: &Roots) -> Failu
     if !is_uncertified {
         return Failure::refusal_error(error);
     }
+    // The epoch is unverified, and only improves the message.
     let failure = match claimed_epoch(plan) {
         Some(epoch) if roots.root_for_epoch(epoch).is_none() => Failure::refusal_error(anyhow::anyhow!(
             "the plan names epoch {epoch}, whose root was not given: {error}"

@@ -66,8 +66,10 @@ pub(crate) struct WhyArgs {
     replicas: ClusterFlags,
 }
 
+/// Explains a name. A standalone watcher is asked alone. Otherwise the name may be a pipeline of the team's
+/// watcher, a policy or a target, and everything that matches is shown.
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    // Chat messages may have a zero-width space after `@`.
+    // A name that was copied from a chat message may have a zero-width space after `@`.
     let name = &resolve_target_name(&arguments.name.replace('\u{200b}', ""));
     let at = arguments.at.as_ref().map(|time| time.at);
     if let Some(watcher) = arguments.watcher.connect(&arguments.replicas).await? {
@@ -82,6 +84,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
         return Ok(ExitCode::Done);
     }
+
     if let Some(time) = &arguments.at {
         if time.at > wall_clock() {
             return Err(Failure::usage_error(anyhow::anyhow!("{time} is in the future")));
@@ -97,26 +100,32 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         Some(_) | None => Vec::new(),
     };
     pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
+
     let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
     if explained.is_err() {
+        // The name may instead be that of a pipeline or of a group of policies.
         for policy in find_related(&arguments.replicas, name).await.unwrap_or_default() {
             explained = explain_policies(&arguments.replicas, &policy, at, output).await;
         }
     }
+    // If a pipeline was explained, it is no error that no policy has its name.
     if pipelines.is_empty() { explained } else { Ok(ExitCode::Done) }
 }
 
-/// Returns the remedies for the pipeline with this name, and the policies in the group with this name.
+/// Returns the names of the policies that act on the pipeline `name`, or are in the group `name`.
 async fn find_related(cluster: &ClusterFlags, name: &str) -> Result<Vec<String>, ClientError> {
     let replica = cluster.to_access().connect_to_one().await?;
     let genesis = replica.with_members(served_genesis(&replica.fetch_policies().await?)?).await?;
-    let remedies =
-        genesis.policies.iter().filter(|policy| pipeline_of(policy).is_some_and(|(_, own)| own == name));
+    let remedies = genesis
+        .policies
+        .iter()
+        .filter(|policy| pipeline_of(policy).is_some_and(|(_, pipeline)| pipeline == name));
     let grouped =
         genesis.declarations().map(|(policy, _)| policy).filter(|policy| is_in_group(&policy.name, name));
     Ok(remedies.chain(grouped).map(|policy| policy.name.clone()).collect())
 }
 
+/// Prints the replicas' merged explanation of the policy `name`, or of each policy on the target `name`.
 async fn explain_policies(
     cluster: &ClusterFlags,
     name: &str,
@@ -127,11 +136,13 @@ async fn explain_policies(
     let answers =
         replicas.ask_all(|replica| fetch_all(replica, name.to_owned(), at), BTreeMap::is_empty).await?;
     let lines = merge(&answers, at);
+    // A target's state and proposals are available only for the present.
     if at.is_none() && TargetId::new(name).is_ok() {
         show_target(&replicas, name, output).await?;
     }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
+        // A name without a slash may be a template's.
         if !name.contains('/') {
             output.human_line("  next: if this is a policy with `for_each`, it has no targets yet; `quorate status` shows why")?;
         }
@@ -150,7 +161,7 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
         let query = [("target", Some(target.to_owned()))];
         async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
     };
-    // Replicas of earlier releases have no proposals.
+    // Replicas of earlier releases do not serve proposals, so an error is not reported.
     let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
@@ -159,17 +170,20 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
     };
     let Some(overview) = overviews.iter().find(|overview| is_confirmed(overview)) else { return Ok(()) };
     output.event(&TargetEvent { overview })?;
+
     let is_current = |ProposalStatus { proposal, .. }: &&ProposalStatus| {
+        // An ended proposal still explains the target's state, if nothing has changed that since.
         let is_left_in_force =
             matches!(proposal.state, ProposalState::Ended { .. }) && proposal.change.to == overview.state;
         proposal.is_open() || proposal.holds_target() || is_left_in_force
     };
-    let mut shown = Vec::new();
+    // Every replica lists the same proposals. Each is shown once, if enough replicas agree on it.
+    let mut shown_ids = Vec::new();
     for status in pages.iter().flat_map(|page| &page.proposals).filter(is_current) {
-        if !shown.contains(&status.proposal.id)
+        if !shown_ids.contains(&status.proposal.id)
             && pages.iter().filter(|page| page.proposals.contains(status)).count() >= answers.needed
         {
-            shown.push(status.proposal.id);
+            shown_ids.push(status.proposal.id);
             output.event(&ProposalEvent { status })?;
         }
     }
@@ -194,6 +208,7 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = self.0;
         let Explanation { policy, summary, until_ms, next, steps, reason, time_ms, .. } = line.explanation;
+        // These reasons are the stages that follow a plan's creation.
         let has_acted = ["certificate", "approval", "agent", "applied", "not_applied", "evaluating"]
             .contains(&reason.as_str());
         let outcome = match (has_acted, line.at_ms) {
@@ -209,6 +224,7 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
                 None => (wall_clock(), "from now"),
             };
             write!(f, ", until {}", format_time(until))?;
+            // Less than a second is not worth showing.
             if until.since(now).as_millis() >= 1000 {
                 write!(f, " ({} {when})", format_elapsed(until.since(now)))?;
             }
@@ -224,6 +240,7 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         if line.explanation.stopped && reason != "stopped" {
             write!(f, "\n  note: an operator has also stopped its target")?;
         }
+        // Advice on the next step applies only to the present.
         if line.at_ms.is_some() {
             write!(f, "\n  this reason began at {}; the numbers are from then", format_date(*time_ms))?;
         } else if let Some(next) = next {

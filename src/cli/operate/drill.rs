@@ -89,8 +89,8 @@ struct DrillDelayArgs {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if the drill is refused, and 1 if the replicas do not respond.
-pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitCode, Failure> {
-    let (problem, DrillScopeArgs { names, lasts, operator }) = match arguments.command {
+pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let (fault, DrillScopeArgs { names, lasts, operator }) = match arguments.command {
         DrillCommand::StopLeader(drilled) => (DrillFault::StopLeader {}, drilled),
         DrillCommand::DelayLinks(DrillDelayArgs { by, drilled }) => {
             (DrillFault::DelayLinks { by_ms: by }, drilled)
@@ -104,27 +104,31 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
         DrillCommand::StopPostgres(drilled) => (DrillFault::StopPostgres {}, drilled),
         DrillCommand::StopRelay(drilled) => (DrillFault::StopRelay {}, drilled),
         DrillCommand::End(operator) => {
-            let (request, open) =
-                operator.open_session(status).await?.sign_motion(Motion::EndDrill {}).await?;
-            status.event(&MotionSignedEvent::new(Motion::EndDrill {}, request, open))?;
+            let (request, open_motion) =
+                operator.open_session(output).await?.sign_motion(Motion::EndDrill {}).await?;
+            output.event(&MotionSignedEvent::new(Motion::EndDrill {}, request, open_motion))?;
             return Ok(ExitCode::Done);
         }
     };
-    let mut session = operator.open_session(status).await?;
+
+    let mut session = operator.open_session(output).await?;
+    // This fails before anything is signed if the cluster's rules do not support drills.
     session.replicas.await_conduct_overview(|_| true).await?;
     let motion = Motion::Drill {
-        drill: Drill { replicas: names.into_iter().collect(), trouble: problem, lasts_ms: lasts },
+        drill: Drill { replicas: names.into_iter().collect(), trouble: fault, lasts_ms: lasts },
     };
     // Install the signal handler before sending the request, so that Ctrl-C cannot kill this process and
     // leave the drill running.
     let interrupted = tokio::spawn(wait_for_shutdown_request());
-    let (request, open) = session.sign_motion(motion.clone()).await?;
-    let has_begun = open.is_none();
-    status.event(&MotionSignedEvent::new(motion, request, open))?;
+    let (request, open_motion) = session.sign_motion(motion.clone()).await?;
+    // A motion that is still open needs the signatures of other owners.
+    let has_begun = open_motion.is_none();
+    output.event(&MotionSignedEvent::new(motion, request, open_motion))?;
     if !has_begun {
         return Ok(ExitCode::Done);
     }
-    status.human_line(format_args!(
+
+    output.human_line(format_args!(
         "the drill runs for {}, and the report follows one or two windows later; Ctrl-C ends the drill \
          now",
         format_duration(lasts)
@@ -145,7 +149,7 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
             await_report(&session, request).await?
         }
     };
-    status.event(&report)?;
+    output.event(&report)?;
     let ran_in_full = report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none();
     Ok(if ran_in_full { ExitCode::Done } else { ExitCode::Degraded })
 }
@@ -154,12 +158,13 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
 /// time that the replicas agree on advances only once per window.
 const DRILL_END_GRACE: Duration = Duration::from_secs(120);
 
+/// Waits until the drill that `request` started has ended, and collects each replica's measurements of it.
 async fn await_report(session: &OperatorSession, request: Digest) -> Result<DrillSummary, Failure> {
     let is_over = |overview: &ConductOverview| {
         overview.drill.as_ref().is_some_and(|record| record.request == request && record.end.is_some())
     };
-    let (overview, status) = session.replicas.await_conduct_overview(is_over).await?;
-    let measured = status.into_iter().filter_map(|status| {
+    let (overview, statuses) = session.replicas.await_conduct_overview(is_over).await?;
+    let measured = statuses.into_iter().filter_map(|status| {
         Some((status.replica, status.drill.filter(|report| report.request == request)?))
     });
     Ok(DrillSummary {
@@ -187,20 +192,20 @@ impl DrillSummary {
 impl fmt::Display for DrillSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let row = |replica: &String, DrillReport { before, during, .. }: &DrillReport| {
-            let both = |figure: fn(&DrillMeasurements) -> Option<u64>| {
+            let before_and_during = |figure: fn(&DrillMeasurements) -> Option<u64>| {
                 let [before, during] = [before, during]
-                    .map(|pace| figure(pace).map_or("-".to_owned(), |value| value.to_string()));
+                    .map(|period| figure(period).map_or("-".to_owned(), |value| value.to_string()));
                 format!("{before} -> {during}")
             };
             vec![
                 replica.clone(),
-                both(|pace| Some(pace.seconds)),
-                both(|pace| (pace.commands * 60).checked_div(pace.seconds)),
-                both(|pace| pace.commit_p99_ms.map(Millis::as_millis)),
-                both(|pace| pace.cycle_ms.map(Millis::as_millis)),
-                both(|pace| pace.plan_ms.map(Millis::as_millis)),
-                both(|pace| Some(pace.plans)),
-                both(|pace| Some(pace.plans_lost)),
+                before_and_during(|period| Some(period.seconds)),
+                before_and_during(|period| (period.commands * 60).checked_div(period.seconds)),
+                before_and_during(|period| period.commit_p99_ms.map(Millis::as_millis)),
+                before_and_during(|period| period.cycle_ms.map(Millis::as_millis)),
+                before_and_during(|period| period.plan_ms.map(Millis::as_millis)),
+                before_and_during(|period| Some(period.plans)),
+                before_and_during(|period| Some(period.plans_lost)),
             ]
         };
         writeln!(f, "before the drill -> during the drill, as measured by each replica:")?;

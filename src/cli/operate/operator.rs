@@ -100,6 +100,8 @@ pub(crate) async fn run(arguments: OperatorCommandArgs, output: CliOutput) -> Re
     Ok(ExitCode::Done)
 }
 
+/// Suspends an operator's key. With `--out` it only signs the request, offline, and with `--signed` it
+/// submits a request that was signed earlier.
 async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failure> {
     let SuspendArgs { name, owner_key, out, signed, mut replicas } = arguments;
     let access = &mut replicas.cluster.access;
@@ -109,6 +111,7 @@ async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failur
     if let Some(out) = out {
         let no_root = || Failure::usage_error(anyhow::anyhow!("--out needs --root"));
         let pinned = read_root(access.root.as_deref().ok_or_else(no_root)?)?;
+        // This reads the later roots that are cached on this machine, and sends no request.
         let root = VerifiedRoot::clone(open_follower(HttpClient::new(), pinned).roots().newest_root());
         let signer = Signer::open(access.operator_key.as_deref().ok_or_else(no_key)?)?;
         let request = sign_suspension(&root, find_operator(&root, &name)?, &signer)?;
@@ -118,6 +121,7 @@ async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failur
         let next = format!("`quorate operator suspend {name} --signed {}`", out.display());
         return Ok(output.human_line(format_args!("signed, but not yet in effect\n  next: {next}"))?);
     }
+
     let ClusterConnection { client, root, signer, .. } = replicas.connect(output).await?;
     let keyid = find_operator(&root, &name)?;
     let request = match signed {
@@ -138,19 +142,21 @@ fn find_operator(root: &VerifiedRoot, name: &str) -> Result<KeyId, Failure> {
     })
 }
 
+/// Signs the suspension of the operator key `keyid`. Only that key or its owner's key may sign.
 fn sign_suspension(root: &VerifiedRoot, keyid: KeyId, signer: &Signer) -> Result<Envelope, Failure> {
     let operators = root.operators();
-    let by = signer.public().id();
+    let signer_id = signer.public().id();
     let owner = operators.find_by_key(keyid).map_or("", |operator| &operator.owner);
-    let is_own_key = by == keyid;
-    let is_owner_key = operators.find_owner(by).is_some_and(|(name, _)| name == owner);
+    let is_own_key = signer_id == keyid;
+    let is_owner_key = operators.find_owner(signer_id).is_some_and(|(name, _)| name == owner);
     if !is_own_key && !is_owner_key {
         let error =
             anyhow::anyhow!("only that operator's own key, or the owner key of {owner}, can suspend it");
         return Err(Failure::refusal_error(error).with_hint("pass --owner-key"));
     }
     let request = OperatorRequest::suspension(root.committee().cluster(), keyid);
-    request.sign_with(by, false, |message| signer.sign(message)).map_err(Failure::refusal_error)
+    let by_digest = false; // The request is short enough to be signed in full.
+    request.sign_with(signer_id, by_digest, |message| signer.sign(message)).map_err(Failure::refusal_error)
 }
 
 fn read_suspension(file: &Path, root: &VerifiedRoot, keyid: KeyId) -> Result<Envelope, Failure> {

@@ -126,8 +126,10 @@ fn parse_silence_duration(text: &str) -> Result<Millis, InvalidDuration> {
     parse_duration_within(text, Millis::from_secs(1)..=quorate_pager::MAX_SILENCE)
 }
 
+/// Starts or ends a silence on every replica and watcher.
 pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let shown = arguments.name.clone().unwrap_or_else(|| "everything".to_owned());
+    let subject = arguments.name.clone().unwrap_or_else(|| "everything".to_owned());
+    // `--all` has no name and matches everything. `--end` has no duration, and zero ends the silence.
     let request = SilenceRequest {
         name: arguments.name.unwrap_or_else(|| "*".to_owned()),
         duration_ms: arguments.lasts.unwrap_or(Millis::ZERO),
@@ -135,15 +137,16 @@ pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result
     };
     let lines = ask(&arguments.senders, routes::SILENCES, &request, |SilenceResponse { until_ms }| {
         let done = if arguments.end {
-            format!("the silence of {shown} has ended")
+            format!("the silence of {subject} has ended")
         } else {
-            format!("{shown} is silenced until {}", format_date(until_ms))
+            format!("{subject} is silenced until {}", format_date(until_ms))
         };
         vec![ResultLine { until_ms: Some(until_ms), done, ..ResultLine::default() }]
     });
     report(&lines.await?, output, "the change was not confirmed")
 }
 
+/// Asks the replicas or the watcher to send a test page, and prints the result for each destination.
 pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let lines = ask(
         &arguments.senders,
@@ -177,6 +180,8 @@ struct Answers {
     are_all_refused: bool,
 }
 
+/// Posts `request` to a standalone watcher, or else to the team's watcher and all replicas. `describe` turns
+/// each successful response into output lines.
 async fn ask<T: DeserializeOwned + Send + 'static>(
     senders: &SenderFlags,
     path: &str,
@@ -195,7 +200,7 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
 
     let mut lines = Vec::new();
     if let Some(Err(failure)) = &teams_watcher {
-        // The replica pages for such a watcher, so it must still be asked.
+        // The watcher has never started or is unusable. The replica pages about that, so it is still asked.
         let error = Some(failure.to_string());
         lines.push(ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
     }
@@ -207,10 +212,12 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
         }
         urls.insert(0, watcher.url);
     }
-    let asked = responses.len();
-    responses.extend(post_to_all(&client, &urls[asked..], path, request).await);
-    // A pipeline's name is unknown to the replica, and a policy's to the watcher.
-    let is_accepted = asked > 0 && responses.iter().any(Result::is_ok);
+    let watchers_asked = responses.len();
+    responses.extend(post_to_all(&client, &urls[watchers_asked..], path, request).await);
+
+    // A pipeline's name is unknown to the replica, and a policy's to the watcher. If both were asked and one
+    // accepted, the other's rejection of the name is not an error.
+    let is_accepted_with_watcher = watchers_asked > 0 && responses.iter().any(Result::is_ok);
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
     for (url, response) in urls.iter().zip(responses) {
@@ -218,7 +225,8 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
             Ok(response) => describe(response),
             Err(refusal) => {
                 let is_forbidden = matches!(refusal, PagingRefusal::Forbidden(_));
-                let is_for_another_sender = is_accepted && matches!(refusal, PagingRefusal::Invalid(_));
+                let is_for_another_sender =
+                    is_accepted_with_watcher && matches!(refusal, PagingRefusal::Invalid(_));
                 let skipped = is_forbidden || is_for_another_sender;
                 vec![ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }]
             }
@@ -228,6 +236,7 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     Ok(Answers { lines, are_all_refused })
 }
 
+/// Prints the lines, and derives the exit code. `failure` is the message for the case that nothing succeeded.
 fn report(answers: &Answers, output: CliOutput, failure: &'static str) -> Result<ExitCode, Failure> {
     answers.lines.iter().try_for_each(|line| output.event(line))?;
     if answers.are_all_refused {

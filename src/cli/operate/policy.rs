@@ -115,6 +115,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         PolicyCommand::Starter { apply, arguments } => Box::pin(starter::run(apply, arguments, output)).await,
         PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
         PolicyCommand::Show { brief, replicas } => {
+            // Warnings go to standard error, so that the policies can be redirected to a file.
             let output = output.beside_document();
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
             output.document(if brief { without_defaults(&served.text) } else { served.text.clone() })?;
@@ -153,6 +154,8 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
     }
 }
 
+/// Sets a policy, or each policy of a group, to `mode = "act"`, signs that change, and then saves the file.
+/// It refuses if the file differs from the active policies in any other way.
 async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.file.display().to_string();
     let mut text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
@@ -162,6 +165,7 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     }
     let edited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     let (session, wanted) = prepare_change(edited, &arguments, output).await?;
+
     // An outdated file would undo every change that was made from another copy, such as a freeze.
     let mut other_changes = wanted.diff.clone();
     other_changes.policies.retain(|entry| {
@@ -176,9 +180,11 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
              to make the changes above, run `quorate policy apply`",
         ));
     }
+
     report_permissions(&names, &wanted.genesis, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
-    // After a failure, the edit would take effect with the next unrelated change.
+    // The file is saved only after signing. Otherwise a refused edit would stay in it, and take effect with
+    // the next unrelated change.
     rewrite_file(&arguments.file, &text).map_err(|failure| {
         failure
             .with_hint("the change is signed; make it in the file too, or the next `policy apply` undoes it")
@@ -205,6 +211,7 @@ async fn report_permissions(
     let patterns =
         genesis.patterns().iter().filter(|pattern| globs.iter().any(|glob| pattern.may_overlap(glob)));
     let patterns = Vec::from_iter(patterns);
+    // Only a team's directory has the agent's login, and permissions are checked for each pattern.
     if let Some(team) = arguments.operator.cluster().access.team()
         && !patterns.is_empty()
     {
@@ -238,7 +245,8 @@ impl fmt::Display for Printed<'_, PolicyProgress> {
         }
         warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         let signers = signed_by.join(", ");
-        match (in_force, signed_by.is_empty()) {
+        let is_unsigned = signed_by.is_empty();
+        match (in_force, is_unsigned) {
             (true, true) => write!(
                 f,
                 "this configuration is in force; its policies ({policies:?}) are those from the genesis"
@@ -253,6 +261,7 @@ impl fmt::Display for Printed<'_, PolicyProgress> {
         if *in_force {
             return Ok(());
         }
+
         let owners = if *owners_missing == 1 { "owner" } else { "owners" };
         write!(
             f,

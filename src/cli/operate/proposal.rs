@@ -156,16 +156,16 @@ async fn find_and_decide(
         )));
     }
     let session = operator.open_session(output).await?;
-    let mut all = session.replicas.fetch_proposals().await?.proposals;
-    all.retain(|status| status.proposal.id.to_string().starts_with(&id));
-    let [before] = &all[..] else {
-        let count = if all.is_empty() { "no" } else { "more than one" };
+    let mut matching = session.replicas.fetch_proposals().await?.proposals;
+    matching.retain(|status| status.proposal.id.to_string().starts_with(&id));
+    let [status] = &matching[..] else {
+        let count = if matching.is_empty() { "no" } else { "more than one" };
         return Err(Failure::refusal_error(anyhow!(
             "{count} recent proposal has a digest that starts with {id:?}"
         ))
         .with_hint("see `quorate proposal list`"));
     };
-    decide(&session, before, action, output).await.map(|()| ExitCode::Done)
+    decide(&session, status, action, output).await.map(|()| ExitCode::Done)
 }
 
 /// Signs a decision on a proposal, and prints the proposal afterwards.
@@ -179,6 +179,7 @@ pub(super) async fn decide(
     let id = before.proposal.id;
     submit_and_report(session, OperatorAction::Proposal { action: action(target.clone(), id) }, output)
         .await?;
+    // Wait until the replicas show the decision's effect on the proposal.
     let status =
         session.replicas.await_proposal((target, id), |status| status.proposal != before.proposal).await?;
     Ok(output.event(&ProposalEvent { status: &status })?)
@@ -204,7 +205,8 @@ pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> 
             let author = format!("proposer {name}");
             let action = ProposalAction::Disable { proposer: name };
             let code = submit_and_report(&session, OperatorAction::Proposal { action }, output).await?;
-            // The proposer is disabled, whether or not its holds can be listed.
+            // Show the proposals with which it still holds targets. It is already disabled, so a failed query
+            // must not fail the command.
             let all = session.replicas.fetch_proposals().await.unwrap_or_default().proposals;
             for status in &all {
                 if status.proposal.author.name == author && status.proposal.holds_target() {

@@ -106,6 +106,7 @@ impl WantedState {
             Self { choose: Some(_), .. } => {
                 ShortName::new(text).ok().map(|choice| DesiredState::Chosen { choice })
             }
+            // `--from` cannot be combined with `--pause` or `--resume`.
             Self { .. } => None,
         };
         state.ok_or_else(|| {
@@ -114,11 +115,14 @@ impl WantedState {
     }
 }
 
+/// Asks the replicas whether the change is allowed. If so, and unless this is a dry run, it submits the
+/// proposal and follows it.
 pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ProposeArgs { target, wanted, reason, hold, from, finding, dry_run, wait, operator } = arguments;
     let to = wanted.to_state();
     let from = from.map(|text| wanted.parse_same_kind(&text)).transpose()?;
     let session = operator.open_session_with_any_key(output).await?;
+
     let json = |state| serde_json::json!(state).to_string();
     let query = [
         ("keyid", Some(session.key_id().to_string())),
@@ -129,6 +133,7 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         ("finding", finding.clone()),
     ];
     let cluster = &session.replicas;
+    // A cluster that is starting refuses everything, so `None` keeps the query waiting until it has started.
     let once_started = |check: Option<ProposalCheck>| {
         let refusal = check.as_ref().and_then(|check| check.refusal.as_ref());
         refusal.is_none_or(|refusal| refusal.limit != "starting").then_some(check)
@@ -140,6 +145,7 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         Failure::refusal_error(anyhow!("there is no target {target}"))
             .with_hint("`quorate plan list` shows the targets; if it is there, the replicas need an upgrade")
     })?;
+
     let change = ProposedChange {
         target: target.clone(),
         from: check.from,
@@ -152,9 +158,11 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         output.event(&CheckEvent { change: &change, allowed: check.refusal.is_none(), check: &check })?;
         return Ok(if check.refusal.is_some() { ExitCode::Refused } else { ExitCode::Done });
     }
+
     let request = OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) };
     let (_, committed) = session.commit(request).await.map_err(|error| {
         let failure = Failure::from(error);
+        // A refusal is final. After any other error, the request may still be committed.
         if failure.code() == ExitCode::Refused {
             return failure;
         }
@@ -173,9 +181,10 @@ async fn follow(
 ) -> Result<ExitCode, Failure> {
     let mut status = session.replicas.await_proposal((target, id), |_| true).await?;
     loop {
-        let code = match status.proposal.state {
+        // `None` means that the outcome is not known yet.
+        let final_code = match status.proposal.state {
             ProposalState::Waiting if wait => None,
-            // Another agent may still apply its plan.
+            // One agent has refused the plan, but another may still apply it.
             ProposalState::Refused { .. } if status.delay.is_some() => None,
             ProposalState::Approved | ProposalState::Planned => None,
             ProposalState::Waiting | ProposalState::Shadow => Some(ExitCode::Degraded),
@@ -186,21 +195,24 @@ async fn follow(
             | ProposalState::Restored
             | ProposalState::Ended { .. } => Some(ExitCode::Done),
         };
-        if let Some(code) = code {
+        if let Some(final_code) = final_code {
             output.event(&ProposalEvent { status: &status })?;
-            return Ok(code);
+            return Ok(final_code);
         }
+
         let delay = status.delay.as_ref().map_or_else(String::new, |delay| format!(": {delay}"));
         output.human_line(format_args!("{}{delay}", status.proposal))?;
         let progress = |status: &ProposalStatus| {
             (status.proposal.plan.is_some(), status.proposal.approved_by.len(), !status.proposal.is_open())
         };
-        // A replica that is behind still has an earlier state.
+        // A replica that is behind still has an earlier status, which must not count as a change.
         let is_newer = |newer: &ProposalStatus| *newer != status && progress(newer) >= progress(&status);
         if let Ok(newer) = session.replicas.await_proposal((target, id), is_newer).await {
             status = newer;
             continue;
         }
+
+        // The status has not changed within `--timeout`.
         output.event(&ProposalEvent { status: &status })?;
         if status.proposal.state == ProposalState::Waiting {
             return Ok(ExitCode::Degraded);

@@ -169,12 +169,13 @@ pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<Ex
 }
 
 async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (overview, text) = arguments.connect(output).await?.await_conduct_overview(|_| true).await?;
-    let ranking = ReplicaRanking::new(overview, &text);
+    let (overview, statuses) = arguments.connect(output).await?.await_conduct_overview(|_| true).await?;
+    let ranking = ReplicaRanking::new(overview, &statuses);
     output.event(&ranking)?;
     Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
 }
 
+/// Prints one replica's signed conduct record, and saves it to `out` if given.
 async fn show(
     replica: ReplicaIndex,
     out: Option<PathBuf>,
@@ -191,19 +192,20 @@ async fn show(
     }
     let case = match client.fetch_conduct_case(replica, root, output.progress().of_responses()).await {
         Ok(case) => case,
-        // Under rules version 1, the overview request returns a more helpful error.
+        // Rules version 1 has no conduct records. The overview request reports that, so its error comes
+        // first.
         Err(error) => {
             replicas.await_conduct_overview(|_| true).await?;
             return Err(error.into());
         }
     };
     if let Some(out) = &out {
-        let cannot = |error| {
+        let write_failure = |error| {
             Failure::operation_error(
                 anyhow::Error::new(error).context(format!("cannot write {}", out.display())),
             )
         };
-        replace_file(out, &case.envelope().to_json()).map_err(cannot)?;
+        replace_file(out, &case.envelope().to_json()).map_err(write_failure)?;
     }
     output.event(&CaseReport::from_case(&case))?;
     Ok(ExitCode::Done)

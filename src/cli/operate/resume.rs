@@ -46,13 +46,15 @@ pub struct ResumeArgs {
     operator: OperatorArguments,
 }
 
-/// Submits the resume request and prints the certified head that reflects it.
+/// Prints the active stops, submits a request that lifts them, and prints the certified head that reflects
+/// it.
 pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let session = arguments.operator.open_session(output).await?;
     let targets = arguments.targets.selection();
     let ClusterConnection { client, root, progress, .. } = &session.replicas;
     let mut stops = client.fetch_active_stops(&targets, root, progress.of_responses()).await?;
-    if !stops.stops.values().all(Vec::is_empty) {
+    let has_stops = stops.stops.values().any(|target_stops| !target_stops.is_empty());
+    if has_stops {
         output.event(&ActiveStopsEvent {
             asked: client.replica_count(),
             said_by: stops.said_by,
@@ -60,11 +62,11 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
         })?;
     }
     if arguments.recovery_only {
-        // FOLD-N8: a stop from a recovery has no operator's key.
+        // FOLD-N8: no operator signed a stop from a recovery, so its key ID is zero.
         for target_stops in stops.stops.values_mut() {
             target_stops.retain(|stop| stop.keyid == KeyId::ZERO);
         }
-        // An empty request would clear halts and backoffs instead.
+        // A request that lists no stops would clear the targets' halts and backoffs instead.
         if stops.stops.values().all(Vec::is_empty) {
             output.human_line("nothing to resume: no target has a stop from a recovery")?;
             return Ok(ExitCode::Done);

@@ -72,6 +72,8 @@ struct ReviewRun {
     output: CliOutput,
 }
 
+/// Shows each waiting item. With an operator's key and human-readable output, it also asks whether to sign
+/// each.
 pub(crate) async fn run(
     ReviewArgs { list, replicas }: ReviewArgs,
     output: CliOutput,
@@ -94,6 +96,7 @@ pub(crate) async fn run(
         plans: PlanDescriber::default(),
         output,
     };
+
     let items = review.fetch_waiting_items().await?;
     let whom = review.me.as_ref().map_or("operators", |me| &me.name);
     output.human_line(format_args!("waiting for {whom}: {}", format_count(items.len(), "item")))?;
@@ -154,6 +157,7 @@ impl ReviewRun {
         }
     }
 
+    /// Shows a plan, a policy change or a motion, and signs it if the operator confirms.
     async fn review(&mut self, item: ReviewItem) -> Result<(), Failure> {
         self.restart_deadline();
         let output = self.output;
@@ -179,6 +183,8 @@ impl ReviewRun {
                 output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
                 output.event(&Printed(&change.progress(&self.cluster().root)))?;
                 let warning = change.warning_on_enabled_proposers(self.cluster()).await?;
+                // A change that enables a disabled proposer needs a different word, so that it is not signed
+                // by habit.
                 let answer = if warning.is_some() { "enable" } else { "sign" };
                 if let Some(warning) = warning {
                     output.warn(warning)?;
@@ -226,9 +232,11 @@ impl ReviewRun {
             match line.and_then(Result::ok).map(|line| line.trim().to_lowercase()).as_deref() {
                 None | Some("quit" | "q") => self.is_asking = false,
                 Some("" | "skip") => break,
+                // An unknown word repeats the question.
                 Some(typed) => chosen = words.iter().copied().find(|word| *word == typed),
             }
         }
+        // The time that the operator took to answer must not count against `--timeout`.
         self.restart_deadline();
         Ok(match &self.reviewer {
             Reviewer::Operator(session) => chosen.map(|word| (word, &**session)),

@@ -61,28 +61,33 @@ pub struct StopArgs {
 /// Submits the stop request and prints the certified head that reflects it.
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let named = arguments.targets.targets.clone();
+    let target_ids = arguments.targets.targets.clone();
     let targets = arguments.targets.selection();
-    let names = describe_targets(&targets);
+    let description = describe_targets(&targets);
     let stop = async {
-        let session =
-            arguments.operator.open_session(output).await.map_err(|failure| not_stopped(failure, &names))?;
+        let session = arguments
+            .operator
+            .open_session(output)
+            .await
+            .map_err(|failure| not_stopped(failure, &description))?;
         let request = stop_request(targets, mode, arguments.reason, arguments.lasts);
         match submit_and_report(&session, request, output).await {
-            Err(failure) => Err(suggest_target(failure, &named, arguments.operator.cluster()).await),
+            Err(failure) => Err(suggest_target(failure, &target_ids, arguments.operator.cluster()).await),
             done @ Ok(_) => done,
         }
     };
+
+    // A stop may be an emergency. If it is slow, show another way to stop, but keep trying.
     let mut stop = Box::pin(stop);
     output
         .progress()
-        .report(ProgressLevel::Step, format_args!("not stopped yet: {names}; asking the replicas"));
+        .report(ProgressLevel::Step, format_args!("not stopped yet: {description}; asking the replicas"));
     if let Ok(result) = tokio::time::timeout(USUAL_WAIT, &mut stop).await {
         return result;
     }
     output
         .progress()
-        .report(ProgressLevel::Warning, format_args!("NOT stopped yet: {names}; {STOP_THE_AGENTS}"));
+        .report(ProgressLevel::Warning, format_args!("NOT stopped yet: {description}; {STOP_THE_AGENTS}"));
     stop.await
 }
 

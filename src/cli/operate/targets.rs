@@ -115,19 +115,20 @@ pub(crate) struct EngineConnectionArgs {
 
 /// Runs `quorate targets discover`. The file is unchanged if it fails.
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let TargetsCommand::Discover(asked) = arguments.command;
-    if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
+    let TargetsCommand::Discover(flags) = arguments.command;
+    if flags.namespace.is_some() && flags.engine != EngineKind::Kubernetes {
         return Err(Failure::usage_error(anyhow!(
             "--namespace applies only to Kubernetes; for other engines, select targets with --only PATTERN"
         )));
     }
-    let before = PolicyFile::read(&asked.file).map_err(Failure::config_error)?;
-    let api = asked.access.open(asked.engine, &asked.proxy)?;
-    let scope = asked.scope();
+    let before = PolicyFile::read(&flags.file).map_err(Failure::config_error)?;
+    let api = flags.access.open(flags.engine, &flags.proxy)?;
+    let scope = flags.scope();
     let mut warnings = Vec::new();
     let listed = api.list(&scope, &mut warnings).await;
-    let listings = listed.map_err(|error| listing_failure(error, &asked.access))?;
+    let listings = listed.map_err(|error| listing_failure(error, &flags.access))?;
     warnings.iter().try_for_each(|warning| output.warn(warning))?;
+    // There is one listing for each kind of target that `--only` can match.
     if listings.is_empty() {
         let error = anyhow!(
             "--only must match full target names, which start with {}/ followed by the kind of target",
@@ -136,22 +137,25 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
         return Err(Failure::usage_error(error)
             .with_hint("`quorate targets discover --help` lists the formats of target names"));
     }
-    let file = asked.file.display().to_string();
-    let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::config_error)?;
+
+    // Apply each listing to the text in memory. The file is written only at the end.
+    let file = flags.file.display().to_string();
+    let mut text = text_file::read(&flags.file).context(file.clone()).map_err(Failure::config_error)?;
     let mut after = before.clone();
-    let mut loses_most = false;
+    let mut removes_most = false;
     for listing in listings {
         let source = ConfigText { file: &file, text: &text };
         let proposal =
-            scope.propose(&listing, source, &asked.owner_and_agent_toml()).map_err(Failure::config_error)?;
+            scope.propose(&listing, source, &flags.owner_and_agent_toml()).map_err(Failure::config_error)?;
         output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
-        loses_most |= proposal.removed.len() > proposal.unchanged;
+        removes_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {
             Failure::config_error(anyhow!("{file} would be invalid with these targets: {}", error.message()))
                 .with_hint("edit the file, or exclude targets with --except PATTERN")
         })?;
     }
+
     let coverage =
         CoverageReport::from_genesis(after.placeholder_genesis(), Some(before.placeholder_genesis()));
     if !coverage.is_empty() {
@@ -159,10 +163,10 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     }
     if after.placeholder_genesis() == before.placeholder_genesis() {
         output.human_line(format_args!("{file} needs no change"))?;
-    } else if !asked.write {
+    } else if !flags.write {
         output
             .human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
-    } else if loses_most && !asked.force {
+    } else if removes_most && !flags.force {
         return Err(Failure::refusal_error(anyhow!(
             "nothing was written, because the engine no longer lists most of the file's targets of one \
                  kind (such as pools), and they would be removed"
@@ -171,7 +175,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "check --url and this login's permissions; if the targets really were deleted, add --force",
         ));
     } else {
-        rewrite_file(&asked.file, &text)?;
+        rewrite_file(&flags.file, &text)?;
         output.human_line(format_args!(
             "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
         ))?;
@@ -179,6 +183,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     Ok(ExitCode::Done)
 }
 
+/// Converts an error in listing the engine's objects into a failure, with a hint at the likely cause.
 fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
     if let ListError::UnknownNamespace(_) = error {
         return Failure::usage_error(error)
@@ -188,6 +193,7 @@ fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
     let needs_no_hint =
         matches!(error, ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. }));
     let has_ca_flag = access.login.engine_ca.is_some();
+    // These errors explain themselves, and a user who has passed `--engine-ca` needs no hint about that flag.
     if needs_no_hint || (is_untrusted && has_ca_flag) {
         return Failure::operation_error(error);
     }
@@ -221,6 +227,8 @@ impl DiscoverArgs {
 }
 
 impl EngineConnectionArgs {
+    /// Creates a client for the engine at `--url`. Only Kubernetes may omit that flag, and then uses a
+    /// kubeconfig.
     fn open(&self, engine: EngineKind, proxy: &ProxyArgs) -> Result<EngineClient, Failure> {
         if let Some(url) = &self.url {
             let (endpoint, login) = self.login.open(url, proxy)?;

@@ -107,22 +107,23 @@ pub struct DevArgs {
     ready_file: Option<PathBuf>,
 }
 
-/// Runs the cluster until shutdown is requested.
+/// Runs the cluster until shutdown is requested. A second request kills it at once.
 pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
-    let mut asked = watch_shutdown_requests();
-    let mut again = asked.clone();
+    let mut first_request = watch_shutdown_requests();
+    let mut second_request = first_request.clone();
     let (interrupt, interrupted) = watch::channel(false);
     let done = tokio::select! {
         done = run_cluster(arguments, output, interrupted) => done,
         () = async {
-            wait_for_request_count(&mut asked, AskedToEnd::Once).await;
+            wait_for_request_count(&mut first_request, AskedToEnd::Once).await;
             interrupt.send_replace(true);
+            // This branch never finishes, so that `run_cluster` can shut down cleanly.
             std::future::pending::<()>().await;
         } => Ok(ExitCode::Done),
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
-        () = wait_for_request_count(&mut again, AskedToEnd::Twice) => {
+        () = wait_for_request_count(&mut second_request, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
             Err(Failure::operation_error(error).with_hint("start it again with the same --data-dir; no committed data was lost"))
         }
@@ -131,6 +132,7 @@ pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Fail
     done
 }
 
+/// Starts the cluster and its console, and prints its events until `interrupted` is set or writing fails.
 async fn run_cluster(
     arguments: DevArgs,
     output: CliOutput,
@@ -160,16 +162,17 @@ async fn run_cluster(
         agents: !arguments.no_agents,
         grpc_port: arguments.grpc_port,
     };
-    let mut screen = show::DevEventPrinter::new(output, events);
+
+    let mut printer = show::DevEventPrinter::new(output, events);
     let mut ready = None;
     // If the reader of our output closes the pipe, shut down as for Ctrl-C.
-    let mut broken = None;
-    let mut show = |shown: DevClusterUpdate| {
-        if let DevClusterUpdate::Ready(info) = &shown {
+    let mut output_error = None;
+    let mut show = |update: DevClusterUpdate| {
+        if let DevClusterUpdate::Ready(info) = &update {
             ready = Some(info.clone());
         }
-        if let Err(error) = screen.print_update(&shown) {
-            broken.get_or_insert(error);
+        if let Err(error) = printer.print_update(&update) {
+            output_error.get_or_insert(error);
         }
     };
     let started = DevCluster::start(directory, config, interrupted.clone(), &mut show).await;
@@ -178,29 +181,31 @@ async fn run_cluster(
         Err(DevError::Interrupted) => return Ok(ExitCode::Done),
         Err(error) => return Err(dev_failure(error)),
     };
-    let mut written = Ok(());
+
+    let mut ready_file_result = Ok(());
     let console = match &ready {
         Some(info) => start_console(&arguments.data_dir, info, output).await,
         None => None,
     };
     if let (Some(path), Some(info)) = (&arguments.ready_file, &ready) {
-        written = write_ready_file(path, info);
+        ready_file_result = write_ready_file(path, info);
     }
-    while broken.is_none() && written.is_ok() {
+    while output_error.is_none() && ready_file_result.is_ok() {
         tokio::select! {
-            shown = cluster.next() => {
-                if let Err(error) = screen.print_update(&shown) {
-                    broken = Some(error);
+            update = cluster.next() => {
+                if let Err(error) = printer.print_update(&update) {
+                    output_error = Some(error);
                 }
             }
             _ = interrupted.wait_for(|interrupted| *interrupted) => break,
         }
     }
+
     drop(console);
     // Output errors no longer matter during shutdown.
-    cluster.stop(&mut |shown| drop(screen.print_update(&shown))).await;
-    written?;
-    match broken {
+    cluster.stop(&mut |update| drop(printer.print_update(&update))).await;
+    ready_file_result?;
+    match output_error {
         Some(error) => Err(error.into()),
         None => Ok(ExitCode::Done),
     }
@@ -217,7 +222,9 @@ async fn start_console(directory: &Path, info: &ReadyInfo, output: CliOutput) ->
         ..ClusterAccess::default()
     };
     let start = async {
-        let console = console::start(access, 0, false, output).await?;
+        let any_free_port = 0;
+        let is_read_only = false;
+        let console = console::start(access, any_free_port, is_read_only, output).await?;
         // The address lets its reader sign, so it is kept out of the ready file, which everyone can read.
         replace_private_file(&directory.join("console.url"), format!("{}\n", console.url).as_bytes())
             .map_err(Failure::operation_error)?;

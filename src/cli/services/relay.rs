@@ -111,11 +111,13 @@ const MAX_QUEUE_BYTES: u64 = 64 * 1024 * 1024 * 1024;
 /// The upper limit for `--max-age`: one week, far older than any sample that a replica accepts.
 const MAX_AGE_LIMIT_SECONDS: u64 = 7 * 24 * 3_600;
 
+/// Parses `[NAME=]URL`. The name defaults to the URL's host and port.
 fn parse_replica(text: &str) -> anyhow::Result<RelayDestination> {
     let is_name = |name: &str| {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         !name.is_empty() && name.len() <= 64 && name.chars().all(allowed)
     };
+    // An `=` after the scheme belongs to the URL's query.
     if let Some((name, url)) = text.split_once('=')
         && !name.contains("://")
     {
@@ -154,6 +156,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         sockets.push(socket.into_std().map_err(Failure::operation_error)?);
     }
     let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
+    // Each iteration runs a relay for one list of replicas, until a new root changes it or the process exits.
     let status = loop {
         let config = RelayConfig {
             replicas: destinations.replicas.clone(),
@@ -177,12 +180,14 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
             waiting: relay.recovery().waiting,
         })?;
         notify_ready();
+
         let is_shutdown = tokio::select! {
             () = &mut shutdown => true,
             () = destinations.wait_for_change() => false,
         };
         stop.send_replace(true);
         if is_shutdown {
+            // No relay follows, so new connections must be refused instead of waiting.
             drop(sockets);
             server.await.map_err(Failure::operation_error)?;
             break relay.stop().await;

@@ -41,9 +41,11 @@ pub struct RunArgs {
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;
-    let in_file = OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
-    let mut on_call = in_file.clone();
-    on_call.page_after = arguments.page_after.unwrap_or(in_file.page_after);
+    let on_call_in_file =
+        OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
+    let mut on_call = on_call_in_file.clone();
+    on_call.page_after = arguments.page_after.unwrap_or(on_call_in_file.page_after);
+    // A replica that has left the committee may still have to hand over, so that error is handled later.
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
         other => Ok(other.map_err(replica_failure)?),
@@ -58,48 +60,53 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
     for warning in config.warnings() {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
-    let mut end = std::pin::pin!(wait_for_shutdown_request());
+
+    let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
     let membership = match participation {
-        Err(left) => return refuse_start(left, &config, end).await,
+        Err(left) => return refuse_start(left, &config, shutdown).await,
         Ok(Participation::Member(membership)) => *membership,
+        // A root names this replica, but its epoch has not started yet.
         Ok(Participation::Appointed(appointment)) => {
             output.human_line("waiting for this replica's first epoch to start")?;
             notify_ready();
             tokio::select! {
                 begun = appointment.wait_for_epoch() => begun.map_err(replica_failure)?,
-                () = &mut end => return Ok(ExitCode::Done),
+                () = &mut shutdown => return Ok(ExitCode::Done),
             }
         }
     };
     let mut replica =
         match Replica::start_with_settings(&config, on_call, membership, telemetry.tracer()).await {
             Ok(replica) => replica,
-            Err(error) => return refuse_start(error, &config, end).await,
+            Err(error) => return refuse_start(error, &config, shutdown).await,
         };
     notify_ready();
+
+    // A reload request only logs which settings need a restart.
     let reloads = async {
         loop {
             wait_for_reload_request(&mut hangups).await;
-            log_config_changes(&config, &in_file, &arguments.replica);
+            log_config_changes(&config, &on_call_in_file, &arguments.replica);
         }
     };
-    let failed = tokio::select! {
-        failed = replica.forward_events(|event| output.timestamped_event(&event), &mut end) => failed?,
+    let exit_error = tokio::select! {
+        exit_error = replica.forward_events(|event| output.timestamped_event(&event), &mut shutdown) => exit_error?,
         () = reloads => None,
     };
-    if let Some(error) = &failed {
+
+    if let Some(error) = &exit_error {
         replica.page_for_exit(error).await;
     }
     replica.stop().await;
     telemetry.shutdown().await;
-    match failed {
+    match exit_error {
         None => Ok(ExitCode::Done),
         // The owners removed this replica, so this is a normal exit.
         Some(left @ ReplicaError::Left { .. }) => {
             output.human_line(left)?;
             tokio::select! {
                 done = hand_over(&config) => done.map_err(replica_failure)?,
-                () = end => {}
+                () = shutdown => {}
             }
             Ok(ExitCode::Done)
         }
@@ -112,13 +119,13 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
 async fn refuse_start(
     error: ReplicaError,
     config: &ReplicaConfig,
-    end: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()>,
 ) -> Result<ExitCode, Failure> {
     if matches!(error, ReplicaError::Left { .. }) {
         notify_ready();
         tokio::select! {
             done = hand_over(config) => done.map_err(replica_failure)?,
-            () = end => return Ok(ExitCode::Done),
+            () = shutdown => return Ok(ExitCode::Done),
         }
     }
     Err(replica_failure(error))

@@ -102,6 +102,7 @@ pub(crate) fn default_state_dir() -> Option<PathBuf> {
 }
 
 impl WatchArgs {
+    /// Combines the flags with the configuration file. Flags take precedence.
     fn into_settings(self) -> Result<WatchSettings, Failure> {
         let file = self.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
         let mut file = file.unwrap_or_default();
@@ -111,6 +112,8 @@ impl WatchArgs {
         }
         let mut delivery = file.read_delivery().map_err(Failure::config_error)?;
         let mut default_address = DEFAULT_WATCH_ADDRESS;
+        // Under `quorate up`, the watcher also pages the replica's destinations, and listens on any free
+        // port.
         if let Some(path) = &self.beside {
             delivery.extend(OnCallSettings::read(Some(path)).map_err(Failure::config_error)?.delivery);
             default_address.set_port(0);
@@ -122,6 +125,7 @@ impl WatchArgs {
             ))
             .with_hint("set `metrics_to` to the URL of a replica or a relay"));
         }
+
         let state_dir = self.state_dir.or(file.state_dir).or_else(default_state_dir);
         let state_dir = state_dir.ok_or_else(|| {
             Failure::usage_error(anyhow!("there is no home directory, so pass --state-dir"))
@@ -143,6 +147,8 @@ impl WatchArgs {
         })
     }
 
+    /// Returns where the watcher posts its gauges, and which replica it queries. Under `quorate up`, both
+    /// default to the replica that runs beside it.
     fn link_to_cluster(&self, file: &WatchFile) -> Result<ClusterLinks, Failure> {
         let mut metrics_to = self.metrics_to.clone().or(file.metrics_to.clone());
         let mut replica = file.replica.clone();
@@ -150,7 +156,7 @@ impl WatchArgs {
         if let Some(path) = &self.beside {
             let flags = ReplicaFlags { config: Some(path.clone()), ..ReplicaFlags::default() };
             let config = ReplicaConfig::resolve(flags).map_err(Failure::config_error)?;
-            // Only the user knows the name in a certificate, and has given it as --metrics-to.
+            // With TLS, the URL needs the name in the certificate, which only `--metrics-to` can provide.
             let plain_url = config.entrance.tls.is_none().then(|| format!("http://{}", config.http));
             replica = replica.or(plain_url).or(metrics_to.clone());
             metrics_to = metrics_to.or(replica.clone());
@@ -161,6 +167,7 @@ impl WatchArgs {
             self.reach.clone().with_defaults(file.metrics_ca_file.clone(), file.metrics_token_file.clone());
         let connect = |url: &String| {
             let client = reach.client(std::slice::from_ref(url))?;
+            // A team's own replica or relay is reached without a proxy.
             Ok::<_, Failure>(if self.beside.is_some() { client.direct() } else { client })
         };
         let mut links = ClusterLinks { report_file, ..ClusterLinks::default() };
@@ -174,11 +181,13 @@ impl WatchArgs {
         Ok(links)
     }
 
+    /// Returns the engines to watch, from either the flags or the file, but never from both.
     fn choose_engines(&self, file: &WatchFile) -> Result<Vec<EngineSettings>, Failure> {
-        match (self.engine, file.engines.is_empty()) {
+        let file_has_no_engines = file.engines.is_empty();
+        match (self.engine, file_has_no_engines) {
             (Some(engine), true) => {
                 let source = self.source.to_source(engine)?;
-                // This reports a mistake in terms of the flags.
+                // Open the source once here, so that an error's hint names the flags.
                 source.open().map_err(access_failure)?;
                 Ok(vec![EngineSettings { name: EngineName::of_type(engine), source }])
             }
@@ -191,6 +200,7 @@ impl WatchArgs {
                 Err(Failure::usage_error(anyhow!("both --engine and the file name an engine"))
                     .with_hint("remove the flags, and add an [[engine]] table for each engine"))
             }
+            // A watcher may only run Prometheus queries.
             (None, true) if file.prometheus.is_some() => Ok(Vec::new()),
             (None, true) => {
                 Err(Failure::config_error(anyhow!("the file has no [[engine]] or [[query]] table"))

@@ -98,10 +98,13 @@ pub(crate) struct CheckArgs {
     strict: bool,
 }
 
+/// Runs `quorate check`. Unlike `config check`, it compares a watcher's file with its engines, and a policy
+/// file with the cluster's series.
 pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = policy.file.clone();
     if WatchFile::is_watch_file(&file) {
-        let has_warnings = print_report(&check_watch_file(&file, true)?, output)?;
+        let asks_engines = true;
+        let has_warnings = print_report(&check_watch_file(&file, asks_engines)?, output)?;
         return exit_code(&file, has_warnings && strict);
     }
     let is_policy = !AgentFile::is_config_file(&file)
@@ -117,7 +120,8 @@ pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) 
 /// Prints the result, and returns whether it has warnings.
 fn check_offline(file: &Path, output: CliOutput) -> Result<bool, Failure> {
     let report = if WatchFile::is_watch_file(file) {
-        check_watch_file(file, false)?
+        let asks_engines = false;
+        check_watch_file(file, asks_engines)?
     } else if AgentFile::is_config_file(file) {
         check_agent_config(file)?
     } else {
@@ -140,6 +144,7 @@ fn exit_code(file: &Path, fails_strictly: bool) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
+/// Checks a policy file or a replica's file, offline.
 fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let policy = match check_file(path).map_err(Failure::config_error)? {
         ValidatedFile::Policy(policy) => policy,
@@ -180,6 +185,7 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
     let mut notes = Vec::new();
     let mut warnings = Vec::new();
     match file.read_delivery() {
+        // Without an engine there are no pipelines to page for, so no destination is needed.
         Ok(delivery) if delivery.has_destinations() || file.engines.is_empty() => {}
         Ok(_) => warnings
             .push("it has no destination, so a page reaches nobody without --webhook-url-file".to_owned()),
@@ -194,9 +200,10 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
     runtime::run_async(async {
         let listener = ApiListener::open(&file.listener, file.http.unwrap_or(DEFAULT_WATCH_ADDRESS));
         warnings.extend(listener.err().map(|error| refused(&error)));
-        let logins = Vec::from_iter(file.engines.iter().filter_map(|engine| engine.source.open().err()));
-        warnings.extend(logins.iter().map(|error| refused(error)));
-        if asks_engines && logins.is_empty() {
+        let login_errors =
+            Vec::from_iter(file.engines.iter().filter_map(|engine| engine.source.open().err()));
+        warnings.extend(login_errors.iter().map(|error| refused(error)));
+        if asks_engines && login_errors.is_empty() {
             warnings.extend(check_names(&file).await);
         }
         if let Some(settings) = &file.prometheus {
@@ -239,6 +246,7 @@ fn check_replica_config(path: &Path) -> ConfigCheckReport {
     {
         warnings.push(refused(&error));
     }
+    // Opening the listener checks its certificate and tokens, and needs a runtime.
     let opened = runtime::run_async(async {
         ApiListener::open(&config.entrance, config.http)
             .map(|_| ExitCode::Done)
@@ -247,6 +255,7 @@ fn check_replica_config(path: &Path) -> ConfigCheckReport {
     if let Err(Failure::Told { error, .. }) = opened {
         warnings.push(refused(error.as_ref()));
     }
+
     let mut notes = Vec::new();
     match quorate_replica::database_address(&config) {
         Some(address) if address.lacks_ca_file => warnings.extend(address.warnings),

@@ -90,7 +90,7 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
     })
 }
 
-/// Creates the cluster's files.
+/// Creates a team's directory if `--engine` is given, and otherwise the files of a cluster.
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     if let Some(starter) = arguments.team.engine {
         return run_async(team::init::run(
@@ -101,10 +101,12 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
             output,
         ));
     }
+
     let directory = arguments.dir.clone().expect("the parser requires both");
     let policy = arguments.policy.as_ref().expect("the parser requires both");
     let policies = PolicyFile::read(policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
+
     let addresses = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port).ok_or_else(|| {
             Failure::usage_error(anyhow::anyhow!(
@@ -121,6 +123,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
             "--replica: two replicas have the same address, {address}"
         )));
     }
+
     let bootstrap = BootstrapConfig {
         folder: directory,
         policies,

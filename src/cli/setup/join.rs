@@ -81,34 +81,38 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
                 )));
             }
         };
-    let appointed = next.as_ref().unwrap_or(&root);
-    if let Some(warning) = expiry_warning(appointed.root()) {
+    // The replica is listed in the next root if it joins a running cluster, and otherwise in the first.
+    let own_root = next.as_ref().unwrap_or(&root);
+    if let Some(warning) = expiry_warning(own_root.root()) {
         output.warn(warning)?;
     }
     let key_file = arguments.dir.join("replica.key");
     let key = read_secret_key(&key_file).map_err(Failure::refusal_error)?;
-    let index = appointed.committee().index_of(&key.public()).ok_or_else(|| {
+    let index = own_root.committee().index_of(&key.public()).ok_or_else(|| {
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
         Failure::refusal_error(error).with_hint("use the key that was added to the draft")
     })?;
+
+    // An existing replica.toml provides the addresses that the flags omit.
     let config = arguments.dir.join("replica.toml");
     let existing: Table =
         text_file::read(&config).ok().and_then(|text| toml::from_str(&text).ok()).unwrap_or_default();
-    let configured = |key: &str| existing.get(key)?.as_str()?.parse::<SocketAddr>().ok();
+    let existing_address = |key: &str| existing.get(key)?.as_str()?.parse::<SocketAddr>().ok();
     let address = &peers[usize::from(index.as_u16())];
     // A replica that has moved cannot listen on its old address.
     let old_peers = existing.get("peers").and_then(Value::as_array);
     let has_moved = old_peers.is_some_and(|old| !old.contains(&Value::from(address.as_str())));
-    let old_listen = if has_moved { None } else { configured("listen") };
+    let old_listen = if has_moved { None } else { existing_address("listen") };
     let listen = arguments.listen.or(old_listen);
-    let http = arguments.http.or(configured("http"));
+    let http = arguments.http.or(existing_address("http"));
+
     if let Some(next) = &next {
         write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
     }
     write_cluster_file(&arguments.dir.join("root.json"), &root.envelope().to_json())?;
     write_cluster_file(&arguments.dir.join("genesis.toml"), genesis.as_bytes())?;
     let file = ReplicaFile {
-        cluster: "",
+        cluster: "", // The root and the genesis are in the replica's own directory.
         next_root: next.is_some(),
         listen: listen.unwrap_or_else(|| bind_address(address)),
         peers: &peers,
@@ -137,13 +141,15 @@ fn update_config(
     output: CliOutput,
 ) -> Result<(), Failure> {
     let mut keys = existing.clone();
-    // A replica that joins records the earlier epochs there before it opens its first journal.
+    // The data directory must exist, because a replica that joins records the earlier epochs in it before it
+    // opens its first journal.
     if let Some(name) = keys.entry("data_dir").or_insert(Value::from(".")).as_str() {
         let data_dir = path.with_file_name("").join(name);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&data_dir).map_err(|error| {
             Failure::operation_error(anyhow::Error::new(error).context(data_dir.display().to_string()))
         })?;
     }
+
     for (key, value) in [
         ("key_file", Value::from("replica.key")),
         ("root_file", Value::from("root.json")),
@@ -166,6 +172,7 @@ fn update_config(
     fs::copy(path, &previous).and_then(|_| fs::write(path, keys.to_string())).map_err(|error| {
         Failure::operation_error(anyhow::Error::new(error).context(path.display().to_string()))
     })?;
+    // The caller passes an empty table for a file that it could not parse.
     let change =
         if existing.is_empty() { "was unreadable, so none of its settings is kept" } else { "was updated" };
     output.warn(format_args!(
@@ -187,6 +194,7 @@ struct JoinInputs {
 }
 
 impl JoinInputs {
+    /// Reads the inputs for a replica of the first root, and checks that the draft produces that root.
     fn from_draft(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
         let draft = read_draft(file)?;
         if draft.build_first_root().map_err(draft_failure)? != *root.root() {

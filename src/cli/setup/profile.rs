@@ -55,6 +55,7 @@ pub(crate) fn run(arguments: ProfileArgs, output: CliOutput) -> Result<ExitCode,
     match arguments.command {
         ProfileCommand::New { name, cluster } => create(&profile_path(&name)?, *cluster, output)?,
         ProfileCommand::List => {
+            // A missing directory means that there are no profiles.
             let entries = fs::read_dir(profile_directory()?).into_iter().flatten().flatten();
             let mut files: Vec<PathBuf> =
                 entries.map(|entry| entry.path()).filter(|path| is_profile_file(path)).collect();
@@ -73,6 +74,8 @@ pub(crate) fn run(arguments: ProfileArgs, output: CliOutput) -> Result<ExitCode,
     Ok(ExitCode::Done)
 }
 
+/// Writes a profile with the root and the paths in the flags. It overwrites only a profile of the same
+/// cluster.
 fn create(
     path: &Path,
     ClusterFlags { replicas, access }: ClusterFlags,
@@ -86,6 +89,7 @@ fn create(
         let error = anyhow::anyhow!("{} exists, and is not a profile of this cluster", path.display());
         return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
     }
+
     let key = access.operator_key.as_deref().map(Signer::open).transpose()?;
     let uses_root_addresses = replicas.is_empty() && has_api_addresses(&root);
     match key {
@@ -103,6 +107,8 @@ fn create(
     if replicas.is_empty() && !has_api_addresses(&root) {
         output.warn("the root has no API addresses and --replica is not given, so the profile uses those of `quorate dev`")?;
     }
+
+    // The profile is used from any working directory, so its paths must be absolute.
     let absolute =
         |file: Option<PathBuf>| file.map(std::path::absolute).transpose().map_err(Failure::operation_error);
     let profile = Profile {

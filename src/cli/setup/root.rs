@@ -97,6 +97,8 @@ pub fn run(arguments: RootArgs, output: CliOutput) -> Result<ExitCode, Failure> 
     }
 }
 
+/// Summarizes a signed root (a `.json` file) or a draft. Only a draft has the genesis, and only a root has
+/// signatures.
 fn read_root_summary(file: &Path) -> Result<RootSummary, Failure> {
     let is_root = file.extension().is_some_and(|extension| extension == "json");
     if is_root {
@@ -114,6 +116,7 @@ fn read_root_summary(file: &Path) -> Result<RootSummary, Failure> {
     Ok(RootSummary::new(&root, Some((addresses, &genesis)), Vec::new()))
 }
 
+/// Adds an owner's signature to a cluster's first root in `file`, and prints who must still sign.
 fn sign_root(
     draft: &Path,
     owner_key: &Path,
@@ -124,7 +127,9 @@ fn sign_root(
     let draft = read_draft(draft)?;
     let root = draft.build_first_root().map_err(draft_failure)?;
     let genesis = draft.parse_genesis().map_err(draft_failure)?;
-    let envelope = add_signature_to_file(file, &root, fingerprint, None, owner_key)?;
+    let predecessor = None;
+    let envelope = add_signature_to_file(file, &root, fingerprint, predecessor, owner_key)?;
+
     let mut status = RootSignatureStatus::new(file, &root, &envelope);
     for owner in genesis.owners_of_relayed_sources() {
         if status.signed_by.iter().any(|signer| signer == owner) {
@@ -138,6 +143,7 @@ fn sign_root(
     Ok(ExitCode::Done)
 }
 
+/// Prints who has signed a root. The root is verified in full only once it has enough signatures.
 fn check_root_signatures(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified_root(file)?;
     let signed = RootSignatureStatus::new(file, &root, &envelope);
@@ -228,6 +234,7 @@ struct RootSummaryEntry {
 }
 
 impl RootSummary {
+    /// Summarizes a root. `draft` has the peer addresses and the genesis, if the root was built from a draft.
     fn new(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
         let (addresses, genesis) = draft.unzip();
         let addresses: Vec<String> = addresses
@@ -339,6 +346,7 @@ impl fmt::Display for RootSummary {
         };
         writeln!(f, "operators: {}", list(&self.operators))?;
         self.access.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        // A root file has only the digest of its genesis, so targets are known only for a draft.
         if !self.targets.is_empty() {
             writeln!(f, "targets: {}", list(&self.targets))?;
             writeln!(f, "initial policies: {}", self.policies.join(", "))?;

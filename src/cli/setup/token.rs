@@ -131,6 +131,7 @@ fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failu
         }
         return Err(token_file_failure(error));
     }
+    // The token is printed only if it was not written to a file.
     let secret = out.is_none().then(|| token.reveal());
     output.event(&TokenCreatedEvent { token: &listed, secret, out: out.as_ref() })?;
     Ok(())

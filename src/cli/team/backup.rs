@@ -87,15 +87,17 @@ pub(crate) struct RestoreArgs {
     host: Option<String>,
 }
 
+/// Writes the archive, and warns about everything that a restore from it would lack.
 pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let BackupArgs { file, directory, config, data_dir, key_file, database_url_file, database_url } =
         arguments;
     let mut flags = ReplicaFlags { config, data_dir, key_file, ..ReplicaFlags::default() };
-    // `quorate up` ignores these variables.
+    // These two may come from the environment. `quorate up` ignores them, so a team's backup must too.
     if flags.config.is_some() {
         flags.database_url_file = database_url_file;
         flags.database_url = database_url;
     }
+    // `None` means standard output.
     let archive = if is_stdout(&file) { None } else { Some(file.as_path()) };
     if archive.is_none() && stdout().is_terminal() {
         return Err(Failure::usage_error(anyhow::anyhow!(
@@ -107,6 +109,7 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
     output.human_line("copying the database and the journal")?;
     let backup = unless_interrupted(back_up(archive, directory.dir.as_deref(), flags)).await?;
     output.event(&BackupWritten { file, at_ms: backup.at, has_database: backup.has_database })?;
+
     if !backup.is_verified {
         output.warn("the archive cannot be read back, so it is not verified")?;
     }
@@ -131,12 +134,14 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
     Ok(ExitCode::Done)
 }
 
+/// Restores a replica from an archive into a new epoch, and prints what was lost and what to do next.
 pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let RestoreArgs { file, directory, owner_key, after, database_url_file, host } = arguments;
     let directory = TeamDirectory::locate(directory.dir.as_deref());
     output.human_line("checking the archive, and loading its database")?;
     let settings = RestoreSettings { archive: file, owner_keys: owner_key, after, database_url_file, host };
     let restored = unless_interrupted(restore(&directory, &settings)).await?;
+    // The archive of a plain replica has no profile.
     let is_team = directory.profile().exists();
     let event = ReplicaRestored {
         directory: directory.path().to_owned(),
@@ -146,6 +151,7 @@ pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Re
         unloaded_dump: restored.unloaded.as_ref().map(|(dump, _)| dump.clone()),
         is_team,
     };
+
     output.warn(
         "every stop, suspension, revocation and change of policies or members after the backup is gone; repeat them before \
          you resume. If other replicas have joined since then, delete this directory and replace the key instead",
@@ -215,6 +221,7 @@ impl fmt::Display for ReplicaRestored {
         writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
         writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;
         writeln!(f, "It cannot end the pages that began after the backup, so resolve those in your pager.")?;
+        // A loopback address is right on any machine.
         if let Some(api) = api
             && !api.starts_with("127.0.0.1:")
         {

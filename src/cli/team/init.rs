@@ -75,6 +75,7 @@ struct ConnectionFlags {
     header_file: Option<PathBuf>,
 }
 
+/// Creates a team's directory for one engine, checks the engine's login, and prints the next steps.
 pub(crate) async fn run(
     starter: Starter,
     flags: &TeamFlags,
@@ -84,20 +85,24 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let last_port =
         base_port.checked_add(2).ok_or_else(|| Failure::usage_error(anyhow!("--base-port is too high")))?;
-    let file = flags.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
-    let watched = file.as_ref().map(|file| find_engine(file, starter)).transpose()?;
+    let watch_file =
+        flags.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
+    let watched = watch_file.as_ref().map(|watch_file| find_engine(watch_file, starter)).transpose()?;
+    // Without `--url`, the agent gets the login of the watcher that is taken over.
     let engine = match watched.map(|watched| &watched.source.route) {
         Some(EngineRoute::Url(access)) if starter.has_remedies() && flags.access.url.is_none() => {
             watchers_access(access.clone())
         }
         Some(_) | None => flags.access.engine_access(starter)?,
     };
-    let has_watcher = !flags.pushed_metrics && (file.is_some() || flags.access.reaches_pipelines(starter));
-    let files_state = file.as_ref().and_then(|file| file.state_dir.clone().or_else(default_state_dir));
+    let has_watcher =
+        !flags.pushed_metrics && (watch_file.is_some() || flags.access.reaches_pipelines(starter));
+    let state_dir_in_file =
+        watch_file.as_ref().and_then(|watch_file| watch_file.state_dir.clone().or_else(default_state_dir));
     let watcher = has_watcher.then(|| WatcherSetup {
         engine: watched.map_or_else(|| <&str>::from(starter).to_owned(), |watched| watched.name.to_string()),
         file: flags.config.clone(),
-        state_dir: flags.state_dir.clone().or(files_state.filter(|path| path.exists())),
+        state_dir: flags.state_dir.clone().or(state_dir_in_file.filter(|path| path.exists())),
     });
     let settings = TeamSettings {
         starter,
@@ -108,10 +113,14 @@ pub(crate) async fn run(
         webhook_url_file: flags.webhook_url_file.clone(),
         watcher,
     };
+
     let directory = TeamDirectory::locate(directory);
     let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
-    // A team that only scales Deployments passes these flags for its agent, and must not be paged for an empty list.
-    let may_be_for_agent = file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
+
+    // A team that only scales Deployments passes a kubeconfig for its agent alone. It may have no pipelines,
+    // and its watcher would then page about the empty list.
+    let may_be_for_agent =
+        watch_file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
     let has_policies = genesis.declarations().next().is_some();
     if may_be_for_agent && has_policies {
         remove_watcher_without_pipelines(&directory, output).await?;
@@ -119,14 +128,16 @@ pub(crate) async fn run(
     if output.format() == OutputFormat::Human
         && let Some(path) = directory.watch_config()
     {
-        // The directory is complete, and the watcher pages for an engine that it cannot read.
+        // A failed scan is only a warning: the directory is complete, and the watcher will page about it.
         if let Err(failure) = scan::print_engines(&path, output).await {
             output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
         }
     }
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
+
     let metrics_url = format!("http://127.0.0.1:{last_port}");
+    // The engine must push metrics only for policies that do not read the watcher's gauges.
     let needs_no_metrics = (has_watcher && starter.has_remedies()) || !has_policies;
     if !has_policies {
         output.human_line(
@@ -178,16 +189,18 @@ async fn warn_of_obstacles(
             ))?;
         }
     }
-    let members = |pattern: &Pattern| {
+
+    // A pattern that is at its limit may have left objects out. Only the engine's list shows that.
+    let member_count = |pattern: &Pattern| {
         genesis.present_targets().filter(|(_, target)| target.pattern() == Some(pattern.name())).count()
     };
     for pattern in
-        genesis.patterns().iter().filter(|pattern| members(pattern) >= pattern.max_members as usize)
+        genesis.patterns().iter().filter(|pattern| member_count(pattern) >= pattern.max_members as usize)
     {
         let objects = Box::pin(list_objects(team, genesis)).await.ok().flatten().unwrap_or_default();
         let covers = pattern.names.target_matcher();
         let count = objects.iter().filter(|id| covers(id)).count();
-        if count > members(pattern) {
+        if count > member_count(pattern) {
             output.warn(format_args!(
                 "the engine has {count} objects for {}, but `max_members` is {}; raise it in policy.toml, and run `quorate policy apply`",
                 pattern.name(), pattern.max_members
@@ -197,6 +210,7 @@ async fn warn_of_obstacles(
     Ok(())
 }
 
+/// Returns the one engine in a watcher's file that has the starter's type.
 fn find_engine(file: &WatchFile, starter: Starter) -> Result<&EngineSettings, Failure> {
     let kind = <&str>::from(starter);
     let mut engines = file.engines.iter().filter(|engine| <&str>::from(engine.source.engine) == kind);
@@ -209,6 +223,7 @@ fn find_engine(file: &WatchFile, starter: Starter) -> Result<&EngineSettings, Fa
     }
 }
 
+/// Converts a watcher's access to its engine into the form that the team's agent uses.
 fn watchers_access(access: quorate_engines::EngineAccess) -> EngineAccess {
     let quorate_engines::EngineAccess { url, user, secret, ca_file, header_file, allows_http } = access;
     EngineAccess {
@@ -243,6 +258,8 @@ impl ConnectionFlags {
         self.url.is_some() || (names_cluster && is_in_cluster)
     }
 
+    /// Checks that the flags fit the starter's engine, and returns how to reach it. The starters with
+    /// remedies are those whose engine is reached by URL.
     fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
         // The login is taken out of the URL below, which is safe only if it is clear where the login ends.
         if let Some(url) = self.url.as_ref().filter(|url| url.contains('@')) {
@@ -254,21 +271,21 @@ impl ConnectionFlags {
         let has_secret = has_login || self.header_file.is_some();
         let names_cluster =
             self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
-        let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
+        let usage = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
         match (starter, &self.url) {
             (Starter::Argo | Starter::Kubernetes, Some(_)) => {
-                wrong("this engine takes no --url, because it is reached through --kubeconfig")
+                usage("this engine takes no --url, because it is reached through --kubeconfig")
             }
             (_, None) if starter.has_remedies() => {
-                wrong("this engine needs --url, or a watcher's file as --config")
+                usage("this engine needs --url, or a watcher's file as --config")
             }
-            _ if starter.has_remedies() && names_cluster => wrong(
+            _ if starter.has_remedies() && names_cluster => usage(
                 "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
             ),
             (Starter::Airflow, _) if !has_login => {
-                wrong("Airflow needs a login: --user with --password-file, or --engine-token-file")
+                usage("Airflow needs a login: --user with --password-file, or --engine-token-file")
             }
-            (_, Some(url)) if has_secret && !self.login.in_clear && !is_confidential(url) => wrong(
+            (_, Some(url)) if has_secret && !self.login.in_clear && !is_confidential(url) => usage(
                 "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
             ),
             (_, url) => Ok(EngineAccess {
@@ -310,6 +327,7 @@ impl fmt::Display for TeamCreated<'_> {
             "The file to edit is {}. No policy acts until you enable it.\n\n{settings}",
             policy.display()
         )?;
+        // Nothing is pushed to quorate, so the advice on the metrics address does not apply.
         if *is_polled {
             return write!(f, "\n  next: `quorate up`");
         }

@@ -28,7 +28,8 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Prints for which of these patterns the agent's login is not known to have the permission for changes.
+/// Checks whether the agent's login may change each pattern's objects. Prints a warning if it may not, and a
+/// note if that is unknown.
 pub(crate) async fn print_permissions(
     team: &TeamDirectory,
     patterns: Vec<&Pattern>,
@@ -70,6 +71,7 @@ impl From<TeamError> for Failure {
             TeamError::Config(_) | TeamError::Secret(_) | TeamError::DatabaseUrl(_) | TeamError::Draft(_) => {
                 ExitCode::Configuration
             }
+            // A child process that refused its configuration passes its exit code on.
             TeamError::Exited { status, .. } if status.code() == Some(ExitCode::Configuration as i32) => {
                 ExitCode::Configuration
             }

@@ -55,22 +55,25 @@ pub(crate) struct UpArgs {
     client: ClientFlags,
 }
 
+/// Supervises the team's processes, serves the console and polls the engine's metrics, until shutdown is
+/// requested or the supervisor gives up.
 pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let directory = TeamDirectory::find(arguments.directory.dir.as_deref())?;
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     let config = directory.replica_config()?;
-    let is_guarded = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
-    if is_guarded && arguments.metrics_to.is_none() && needs_polling(&directory) {
+    let needs_credentials = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
+    if needs_credentials && arguments.metrics_to.is_none() && needs_polling(&directory) {
         let error = anyhow::anyhow!(
             "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
         );
         return Err(Failure::config_error(error)
             .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
     }
-    if is_guarded && arguments.metrics_to.is_none() && directory.watch_config().is_some() {
+    if needs_credentials && arguments.metrics_to.is_none() && directory.watch_config().is_some() {
         output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
     }
+
     announce_watcher(&directory, &config.data_dir).map_err(Failure::operation_error)?;
     let watch_flags = arguments.watch_flags();
     let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("http://{}", config.http));
@@ -80,6 +83,7 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let access = cluster_access(&directory, operator_key);
     let polling = poll_metrics(&directory, &access, &config.data_dir, &client, &metrics_url);
     super::init::print_how_to_select(&directory, output)?;
+
     let shutdown = tokio::spawn(wait_for_shutdown_request());
     let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
     let mut supervisor = Supervisor::new(directory.clone(), format, watch_flags).await?;
@@ -93,7 +97,7 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
         started
             .inspect_err(|failure| drop(output.warn(format_args!("the console is not available: {failure}"))))
     };
-    let ended = tokio::select! {
+    let result = tokio::select! {
         Err(error) = supervisor.run() => Err(error.into()),
         // Polling never ends, so the console lives until the shutdown.
         _ = async { tokio::join!(console, polling) } => Ok(ExitCode::Done),
@@ -101,10 +105,11 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     };
     supervisor.stop().await?;
     telemetry.shutdown().await;
-    ended
+    result
 }
 
 impl UpArgs {
+    /// Returns the flags that are passed on to `quorate watch`.
     fn watch_flags(&self) -> Vec<OsString> {
         let flags = [
             ("--metrics-to", self.metrics_to.clone().map(OsString::from)),
@@ -121,7 +126,8 @@ impl UpArgs {
     }
 }
 
-/// Tells the replica whether to expect a watcher, so that one that never starts is missed too.
+/// Creates an empty report file if the team has a watcher, and removes the file if not. The replica expects a
+/// watcher while that file exists, so it also notices one that never starts.
 fn announce_watcher(directory: &TeamDirectory, data_dir: &Path) -> io::Result<()> {
     let report = data_dir.join(REPORT_FILE);
     match (directory.watch_config().is_some(), report.exists()) {
@@ -153,7 +159,9 @@ async fn start_console(
         tokio::time::sleep(RETRY_DELAY).await;
     }
     remember_root(directory);
-    let console = console::start(access, port, false, output).await?;
+
+    let is_read_only = false;
+    let console = console::start(access, port, is_read_only, output).await?;
     let file = directory.console_url();
     replace_private_file(&file, format!("{}\n", console.url).as_bytes()).map_err(Failure::operation_error)?;
     // The address lets its reader sign, so it is kept out of a service's log.

@@ -93,7 +93,7 @@ fn parse_quantity(text: &str) -> anyhow::Result<Quantity> {
     Ok(Quantity::from_f64(number)?)
 }
 
-/// Runs `quorate analyze`.
+/// Runs `quorate analyze`: scores one recording or a directory of them, or compares the detectors.
 pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     if arguments.suggest {
         return suggest(arguments, output);
@@ -103,6 +103,7 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
     if input.is_dir() {
         return analyze_directory(arguments, &detector, output);
     }
+
     let is_input =
         |path: &Path| path.canonicalize().is_ok_and(|path| input.canonicalize().ok() == Some(path));
     for (flag, path) in [("--out", &arguments.out), ("--report", &arguments.report)] {
@@ -112,22 +113,26 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
             return Err(Failure::usage_error(error));
         }
     }
+
     let mut chart = arguments.report.as_ref().map(|path| (path, RecordingChart::default()));
     let on_sample = |sample, verdict: &_| {
         if let Some((_, chart)) = &mut chart {
             chart.record(sample, verdict);
         }
     };
-    let (table, done) =
+    let (table, scored) =
         score_to_csv(arguments.detector, detector, input, on_sample).map_err(Failure::operation_error)?;
     if let Some((path, chart)) = chart {
-        let summary = done.to_string().replacen(&input.display().to_string(), &file_name(input), 1);
+        // A report may be passed on, so it shows the file's name without its directories.
+        let summary = scored.to_string().replacen(&input.display().to_string(), &file_name(input), 1);
         write_report(path, &format!("Findings in {}", file_name(input)), &chart.render(&summary))?;
     }
+
     let Some(out) = &arguments.out else {
-        output.event(&done)?;
+        output.event(&scored)?;
         return Ok(ExitCode::Done);
     };
+    // Nothing else may follow the table on standard output.
     if is_stdout(out) {
         output.document(&table)?;
         return Ok(ExitCode::Done);
@@ -135,15 +140,17 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
     fs::write(out, table)
         .with_context(|| format!("cannot write {}", out.display()))
         .map_err(Failure::operation_error)?;
-    output.event(&done)?;
+    output.event(&scored)?;
     Ok(ExitCode::Done)
 }
 
+/// Scores every recording in a directory. It fails at the end if any could not be scored.
 fn analyze_directory(
     arguments: &AnalyzeArgs,
     detector: &SeriesDetector,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
+    // The parser requires `--out` or `--report`, so only `--report` can make this fail.
     let (Some(out), None) = (&arguments.out, &arguments.report) else {
         return Err(Failure::usage_error(anyhow!("--report draws one recording, but --in is a directory")));
     };
@@ -159,8 +166,8 @@ fn analyze_directory(
     }
     match results.iter().filter(|result| result.is_err()).count() {
         0 => Ok(ExitCode::Done),
-        wrong => Err(Failure::operation_error(anyhow!(
-            "{wrong} of {} recordings could not be analyzed; see the reasons above",
+        failed => Err(Failure::operation_error(anyhow!(
+            "{failed} of {} recordings could not be analyzed; see the reasons above",
             results.len()
         ))),
     }
@@ -227,11 +234,13 @@ fn suggest(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
     for method in [DetectionMethod::Auto, DetectionMethod::Novelty, DetectionMethod::Outlier] {
         Sensitivity::VARIANTS.iter().try_for_each(|sensitivity| print(method, *sensitivity))?;
     }
+    // This detector has no sensitivity.
     print(DetectionMethod::LevelShift, Sensitivity::Normal)?;
     output.human_line("Choose the setting that finds the incidents you know of, with few other alarms.")?;
     Ok(ExitCode::Done)
 }
 
+/// Runs one detector over the samples. Consecutive samples with a finding count as one alarm.
 fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<DetectorSuggestion, Failure> {
     const SECONDS_PER_DAY: f64 = 86_400.0;
     let mut detector = build_detector(wanted)?;

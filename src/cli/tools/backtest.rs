@@ -177,13 +177,15 @@ fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
 fn parse_millis_as_micros(number: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    // A fourth decimal would be less than a microsecond. Nine digits are over eleven days.
     if !is_digits(whole) || !is_digits(fraction) || fraction.len() > 3 || whole.len() > 9 {
         return None;
     }
+    // Padding the fraction to three digits multiplies the number by 1,000.
     format!("{whole}{fraction:0<3}").parse().ok()
 }
 
-/// Runs `quorate backtest`.
+/// Runs `quorate backtest` on recorded metrics, on the built-in queue, or on a plant in a child process.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
         let report = arguments.report.as_deref();
@@ -208,6 +210,8 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
     let mut plant = ProcessPlant::start(plant, arguments.time_out)
         .context("cannot start a shell to run the --plant command")
         .map_err(Failure::operation_error)?;
+
+    // The loop blocks this thread, so another one waits for Ctrl-C and stops the plant.
     let stopper = plant.stop_handle();
     std::thread::spawn(move || {
         run_async(async {
@@ -239,22 +243,25 @@ fn run_and_print(
              another date with --start"
         ))?;
     }
-    let mut reported = Ok(());
+
+    let mut print_result = Ok(());
     let mut observer = RunObserver::default();
     let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
-    let mut watch = |detail: BacktestDetail<'_>| match detail {
-        _ if reported.is_err() => {}
+    let mut on_detail = |detail: BacktestDetail<'_>| match detail {
+        // The callback cannot stop the run, so the first output error is kept until the end.
+        _ if print_result.is_err() => {}
         BacktestDetail::Event(BacktestEvent::Logged(after, plan)) => {
-            reported = output.event(&PlanLine::from_plan(after, plan));
+            print_result = output.event(&PlanLine::from_plan(after, plan));
         }
         BacktestDetail::Event(BacktestEvent::Decided(after, decided)) => {
             observer.record_decisions(&decided.report.policies);
             let record = |finding| observer.record_finding(after, finding, genesis);
-            reported = decided.findings.iter().filter_map(record).try_for_each(|line| output.event(&line));
+            print_result =
+                decided.findings.iter().filter_map(record).try_for_each(|line| output.event(&line));
         }
         BacktestDetail::Event(BacktestEvent::Answered(_, answer)) => observer.record_answer(answer),
         BacktestDetail::Vetoed(after, vetoed) => {
-            reported = output.event(&observer.record_veto(after, vetoed, genesis));
+            print_result = output.event(&observer.record_veto(after, vetoed, genesis));
         }
         BacktestDetail::Changed(change) => {
             if let Some((_, charts)) = &mut charts {
@@ -262,10 +269,12 @@ fn run_and_print(
             }
         }
     };
-    let finished = run_from(start, genesis, settings, plant, &mut watch)?;
-    reported?;
+    let finished = run_from(start, genesis, settings, plant, &mut on_detail)?;
+    print_result?;
+
+    // An error in writing the report is returned last, so that the outcome is still printed.
     let end = BacktestEndRecord::new(start, &finished, &observer, genesis);
-    let written = charts.map(|(path, charts)| {
+    let report_result = charts.map(|(path, charts)| {
         let summary = maud::html! { "The times are those of the simulation." pre { (end) } };
         report::write_charts(path, arguments.policy_file(), &charts, &summary)
     });
@@ -273,10 +282,12 @@ fn run_and_print(
     if let BacktestEndReason::Failed(failure) = finished.ended {
         return Err(Failure::operation_error(failure));
     }
-    written.transpose()?;
+    report_result.transpose()?;
     Ok(finished)
 }
 
+/// Runs the policies against the built-in queue. With `--compare`, other scaling strategies get the same
+/// jobs.
 fn run_queue(
     arguments: &BacktestArgs,
     genesis: &Genesis,
@@ -285,21 +296,23 @@ fn run_queue(
 ) -> Result<ExitCode, Failure> {
     let flags = &arguments.queue;
     let pool = QueuePoolTarget::from_genesis(genesis, flags.target.as_ref())?;
-    let (jobs, date) = read_jobs(flags)?;
-    let start = arguments.start_time(date);
+    let (jobs, trace_start) = read_jobs(flags)?;
+    let start = arguments.start_time(trace_start);
     let last_arrival = Millis::new(jobs.last().map_or(0, |job| job.at_ms));
     let settings = BacktestSettings {
         at_most: arguments.at_most.unwrap_or(last_arrival.plus(DEFAULT_MAX_TIME)),
         ..settings
     };
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
-    let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
-    let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
+    let unused_plant = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
+    // An export interval of zero means every step.
+    let mut plant = unused_plant.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
     let finished = run_and_print(arguments, genesis, start, settings, &mut plant, output)?;
     if !flags.compare {
         return Ok(ExitCode::Done);
     }
-    let world = BaselineScenario {
+
+    let scenario = BaselineScenario {
         settings: queue,
         target: pool.target.clone(),
         jobs,
@@ -309,10 +322,10 @@ fn run_queue(
     let print_row = |row: ComparisonRow| output.event(&row).map_err(Failure::from);
     output.human_line(ComparisonRow::TABLE_HEADER)?;
     print_row(ComparisonRow::from_run("quorate".to_owned(), &plant, &finished))?;
-    compare::measure_export_intervals(start, genesis, settings, &fresh, print_progress, print_row)?;
+    compare::measure_export_intervals(start, genesis, settings, &unused_plant, print_progress, print_row)?;
     let bounds = (pool.min, pool.max);
     compare::measure_baselines(
-        &world,
+        &scenario,
         pool.initial,
         bounds,
         &flags.tracking_target,
@@ -343,6 +356,7 @@ struct QueuePoolTarget {
 }
 
 impl QueuePoolTarget {
+    /// Finds the pool with the given name, or else the only pool in the policy file.
     fn from_genesis(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
         let pool = |target: &Target| {
             let TargetKind::Pool { initial, min, max, .. } = target.kind else { return None };
@@ -361,6 +375,7 @@ impl QueuePoolTarget {
     }
 }
 
+/// Reads the jobs from `--arrivals`. Also returns the time of the first row, if the file has real dates.
 fn read_jobs(flags: &QueueFlags) -> Result<(Arc<[WorkloadJob]>, Option<UnixMillis>), Failure> {
     let Some(path) = &flags.arrivals else {
         return Err(Failure::usage_error(anyhow!("--plant queue needs --arrivals FILE")));

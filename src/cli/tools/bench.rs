@@ -245,8 +245,14 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
             output.event(&figures.map_err(Failure::operation_error)?)?;
         }
         BenchSubcommand::Cycle(arguments) => measure_cycles(arguments, output).await?,
-        BenchSubcommand::Idle(arguments) => measure_footprint(arguments, false, output).await?,
-        BenchSubcommand::Memory(arguments) => measure_footprint(arguments, true, output).await?,
+        BenchSubcommand::Idle(arguments) => {
+            let sends_telemetry = false;
+            measure_footprint(arguments, sends_telemetry, output).await?;
+        }
+        BenchSubcommand::Memory(arguments) => {
+            let sends_telemetry = true;
+            measure_footprint(arguments, sends_telemetry, output).await?;
+        }
         BenchSubcommand::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await?,
         BenchSubcommand::History(arguments) => Box::pin(measure_history(arguments, output)).await?,
         BenchSubcommand::Detectors => {
@@ -256,9 +262,10 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
         }
         BenchSubcommand::Evidence => output.event(&evidence::measure())?,
         BenchSubcommand::Edges => output.event(&circuit_breaker::measure())?,
+        // The last two are child processes of other benchmarks, which read their JSON output.
         BenchSubcommand::Replica(BenchReplicaArgs { place, replicas, protocol, journal }) => {
-            let seat = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
-            consensus::run(seat, |text| DRIVER.record(text)).await.map_err(Failure::operation_error)?;
+            let config = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
+            consensus::run(config, |text| DRIVER.record(text)).await.map_err(Failure::operation_error)?;
         }
         BenchSubcommand::Door => {
             let served = ingest::serve_endpoint(|address| DRIVER.record(address)).await;
@@ -328,25 +335,26 @@ impl fmt::Display for ConsensusBenchRow {
 }
 
 async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Result<(), Failure> {
-    let measure = Duration::from_secs(arguments.seconds.into());
+    let duration = Duration::from_secs(arguments.seconds.into());
     output.human_line(format_args!(
         "{} points per request, {} series, half of them gauges and half cumulative sums",
         ingest::POINTS_PER_REQUEST,
         ingest::SERIES_COUNT
     ))?;
-    let alone = ingest::measure_decoding(measure).map_err(Failure::operation_error)?;
-    output.event(&alone)?;
-    let endpoint = ingest::measure_endpoint(measure, arguments.connections.into())
+    let decoding = ingest::measure_decoding(duration).map_err(Failure::operation_error)?;
+    output.event(&decoding)?;
+    let endpoint = ingest::measure_endpoint(duration, arguments.connections.into())
         .await
         .map_err(Failure::operation_error)?;
     output.event(&endpoint)?;
     if arguments.grpc {
-        let grpc = ingest::measure_grpc_endpoint(measure, arguments.connections.into()).await;
+        let grpc = ingest::measure_grpc_endpoint(duration, arguments.connections.into()).await;
         output.event(&grpc.map_err(Failure::operation_error)?)?;
     }
     for rate in &arguments.rates {
-        let paced = fixed_rate::measure_fixed_rate(measure, *rate, arguments.rate_points.into()).await;
-        output.event(&paced.map_err(Failure::operation_error)?)?;
+        let at_fixed_rate =
+            fixed_rate::measure_fixed_rate(duration, *rate, arguments.rate_points.into()).await;
+        output.event(&at_fixed_rate.map_err(Failure::operation_error)?)?;
     }
     Ok(())
 }
@@ -421,14 +429,14 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<(
         "{replicas} replicas with default timing, a relay and Postgres; each row takes about a minute"
     ))?;
     // Defer output errors until the clusters have shut down cleanly.
-    let mut shown = Ok(());
+    let mut print_result = Ok(());
     let show = |figures: &fleet::FleetBenchResults| {
-        if shown.is_ok() {
-            shown = output.event(figures);
+        if print_result.is_ok() {
+            print_result = output.event(figures);
         }
     };
     fleet::run_scenarios(&setting, show).await.map_err(Failure::operation_error)?;
-    Ok(shown?)
+    Ok(print_result?)
 }
 
 async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<(), Failure> {
@@ -441,19 +449,22 @@ async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Resu
         plans,
         has_database: !no_database,
     };
-    let mut shown = Ok(());
+    // Defer output errors until the replica has shut down cleanly.
+    let mut print_result = Ok(());
     let show = |figures: history::HistoryBenchResults| {
-        if shown.is_ok() {
-            shown = output.event(&figures);
+        if print_result.is_ok() {
+            print_result = output.event(&figures);
         }
     };
     // A task listens from the start, so that an interrupt during startup also stops Postgres.
     let interrupt = tokio::spawn(wait_for_shutdown_request());
     let interrupt = Box::pin(async { drop(interrupt.await) });
     history::measure(&setting, show, interrupt).await.map_err(Failure::operation_error)?;
-    Ok(shown?)
+    Ok(print_result?)
 }
 
+/// Prints the CPU and memory use of each process in a temporary cluster, which gets load if `telemetry` is
+/// set.
 async fn measure_footprint(
     arguments: FootprintArguments,
     telemetry: bool,

@@ -68,23 +68,27 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
             failure.with_hint("record events with OpenLineage's file transport, as docs/hazards.md shows")
         );
     }
-    let count = events.len();
-    let least = if arguments.all { Confidence::Possible } else { Confidence::Observed };
+
+    let event_count = events.len();
+    let min_confidence = if arguments.all { Confidence::Possible } else { Confidence::Observed };
     let RecordingAnalysis { runs, datasets, hazards, flaws } =
-        quorate_lineage::analyze_recording(events, least);
+        quorate_lineage::analyze_recording(events, min_confidence);
     let flaws = Vec::from_iter(skipped.iter().chain(flaws.iter()));
-    let found = hazards.len();
+    let hazard_count = hazards.len();
     let hint = if arguments.all { "" } else { "; --all also shows possible hazards" };
-    let summary =
-        format!("events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}");
+    let summary = format!(
+        "events: {event_count}, runs: {runs}, data sets written: {datasets}, hazards: {hazard_count}{hint}"
+    );
+
     if let Some(path) = &arguments.report {
         let content = html! {
             section.card { (summary) @for flaw in &flaws { p.muted { (flaw) } } }
             @for hazard in hazards.iter().take(MAX_REPORTED_HAZARDS) { (hazard_card(hazard, &html! {})) }
-            @if found > MAX_REPORTED_HAZARDS { p.muted { "Only the first " (MAX_REPORTED_HAZARDS) " hazards are shown." } }
+            @if hazard_count > MAX_REPORTED_HAZARDS { p.muted { "Only the first " (MAX_REPORTED_HAZARDS) " hazards are shown." } }
         };
         write_report(path, "Races and deadlocks", &content)?;
     }
+
     for hazard in &hazards {
         output.event(hazard)?;
         output.human_line("")?;
@@ -93,12 +97,17 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
         output.human_line(flawed)?;
     }
     output.human_line(summary)?;
-    output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
+    output.record(&json!({"summary": {"events": event_count, "runs": runs, "datasets": datasets, "hazards": hazard_count, "flaws": flaws}}))?;
+
     let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
     if arguments.check && is_incomplete {
         output.human_line(
             "the check fails, because part of the input was skipped and could contain a hazard",
         )?;
     }
-    Ok(if arguments.check && (found > 0 || is_incomplete) { ExitCode::Degraded } else { ExitCode::Done })
+    Ok(if arguments.check && (hazard_count > 0 || is_incomplete) {
+        ExitCode::Degraded
+    } else {
+        ExitCode::Done
+    })
 }

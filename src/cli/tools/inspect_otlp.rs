@@ -87,6 +87,8 @@ struct InspectedSeries<'a> {
 }
 
 impl<'a> InspectedSeries<'a> {
+    /// Builds one output line. `rise` is the increase that a non-monotonic sum would have as a counter, and
+    /// `identity` adds the source and the resource attributes.
     fn new(
         key: &'a SeriesKey,
         kind: MetricKind,
@@ -116,7 +118,8 @@ impl<'a> InspectedSeries<'a> {
             SeriesSummary::Distribution { count, sum, buckets, .. } => {
                 series.increase = Some((*count).into());
                 series.sum_increase = Some(to_json_number(*sum));
-                series.p99 = buckets.quantile(990).map(to_json_number);
+                let p99_in_thousandths = 990;
+                series.p99 = buckets.quantile(p99_in_thousandths).map(to_json_number);
             }
             SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {}
         }

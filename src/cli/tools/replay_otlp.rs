@@ -178,15 +178,16 @@ enum ReplayOutcome {
 }
 
 impl OtlpReplayer {
+    /// Sends each request when it is due at the replay speed, with at most [`MAX_IN_FLIGHT`] in flight.
     async fn send_all(
         mut self,
         requests: Vec<RecordedRequest>,
         output: CliOutput,
     ) -> Result<ReplaySummary, Failure> {
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-        let mut sending = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let total = requests.len();
-        let recorded_ms = requests.last().map_or(0, |request| request.received_at_ms);
+        let recording_length_ms = requests.last().map_or(0, |request| request.received_at_ms);
         let mut next_percent = 10;
         for (number, request) in requests.into_iter().enumerate() {
             let due = self.shift.speed.scale_duration(Millis::new(request.received_at_ms));
@@ -197,22 +198,24 @@ impl OtlpReplayer {
             let client = self.client.clone();
             let to = self.to.clone();
             let shift = self.shift;
-            sending.spawn(async move {
+            in_flight.spawn(async move {
                 let sent = send_recorded_request(&client, &to, &request, shift).await;
                 drop(permit);
                 sent
             });
-            while let Some(sent) = sending.try_join_next() {
+            // Collect outcomes during the replay, so that an endpoint that is down ends it early.
+            while let Some(sent) = in_flight.try_join_next() {
                 self.record_outcome(sent.map_err(Failure::operation_error)?)?;
             }
-            while recorded_ms > 0 && received_at_ms * 100 / recorded_ms >= next_percent {
+            // Report progress at every 10% of the recording.
+            while recording_length_ms > 0 && received_at_ms * 100 / recording_length_ms >= next_percent {
                 let progress =
                     ReplayProgress { recorded_s: received_at_ms / 1_000, sent: number + 1, of: total };
                 output.event(&progress)?;
                 next_percent += 10;
             }
         }
-        while let Some(sent) = sending.join_next().await {
+        while let Some(sent) = in_flight.join_next().await {
             self.record_outcome(sent.map_err(Failure::operation_error)?)?;
         }
         self.summary.seconds = self.clock.elapsed().as_millis() / 1_000;

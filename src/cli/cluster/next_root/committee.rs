@@ -78,6 +78,8 @@ impl CommitteeSummary {
         changes
     }
 
+    /// Summarizes a root. `addresses` has the replicas' peer addresses by index, for a first root, which
+    /// contains none. An empty string is an unknown address.
     pub(super) fn from_root(root: &Root, addresses: &[String]) -> Self {
         let listing = |index: usize, replica: &RootReplica| ReplicaListing {
             name: format!("r{index}"),

@@ -42,9 +42,10 @@ pub(super) async fn fetch_root_and_peers(
     Ok((root, around))
 }
 
-/// Reads the current epoch from the replicas. `wanted` is the draft's rules version.
+/// Reads the current epoch from the replicas. If `draft_rules` is newer than the cluster's rules version, it
+/// also fetches the policies and the outdated agents, which the upgrade would affect.
 async fn fetch_current_epoch(
-    wanted: Option<u32>,
+    draft_rules: Option<u32>,
     arguments: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
@@ -52,7 +53,8 @@ async fn fetch_current_epoch(
     let around = client.fetch_topology(&root, output.progress().of_responses()).await;
     let mut rules = root.root().rules;
     let mut policies = None;
-    if rules.is_none() || rules < wanted {
+    // The policies also state the rules version, which a cluster's first root does not record.
+    if rules.is_none() || rules < draft_rules {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client
             .with_extended_deadline(RULES_FETCH_TIMEOUT)
@@ -61,34 +63,39 @@ async fn fetch_current_epoch(
             .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         policies = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
-        let found = rules.or(policies.as_ref().map(|genesis| genesis.rules.number()));
-        rules = rules_or_lower_bound(found, wanted, &root, output)?;
+        let known_rules = rules.or(policies.as_ref().map(|genesis| genesis.rules.number()));
+        rules = rules_or_lower_bound(known_rules, draft_rules, &root, output)?;
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
-    let outdated = match wanted {
-        Some(wanted) if needs_upgrade(wanted) && rules < Some(wanted) => Some(
-            client.with_extended_deadline(RULES_FETCH_TIMEOUT).fetch_outdated_agents(&root, wanted).await,
+    let outdated = match draft_rules {
+        Some(draft_rules) if needs_upgrade(draft_rules) && rules < Some(draft_rules) => Some(
+            client
+                .with_extended_deadline(RULES_FETCH_TIMEOUT)
+                .fetch_outdated_agents(&root, draft_rules)
+                .await,
         ),
         Some(_) | None => None,
     };
     Ok(CurrentEpoch { root, around, rules, outdated, policies })
 }
 
-/// Reads the current epoch from the root file `after` if given, otherwise from the replicas. `wanted` is the
-/// draft's rules version.
+/// Reads the current epoch offline from `root_file` if given, otherwise from the replicas.
 pub(super) fn load_current_epoch(
-    wanted: Option<u32>,
-    after: Option<&Path>,
+    draft_rules: Option<u32>,
+    root_file: Option<&Path>,
     replicas: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
-    let Some(after) = after else { return run_async(fetch_current_epoch(wanted, replicas, output)) };
-    let root = read_root(after)?;
+    let Some(root_file) = root_file else {
+        return run_async(fetch_current_epoch(draft_rules, replicas, output));
+    };
+    let root = read_root(root_file)?;
+    // A first root has neither addresses nor a rules version, so the files beside it provide them.
     let addresses_in_root =
         || root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default()).collect();
-    let addresses = configured_addresses(after, &root).unwrap_or_else(addresses_in_root);
-    let found = root.root().rules.or_else(|| read_genesis_rules(after, &root));
-    let rules = rules_or_lower_bound(found, wanted, &root, output)?;
+    let addresses = configured_addresses(root_file, &root).unwrap_or_else(addresses_in_root);
+    let known_rules = root.root().rules.or_else(|| read_genesis_rules(root_file, &root));
+    let rules = rules_or_lower_bound(known_rules, draft_rules, &root, output)?;
     Ok(CurrentEpoch {
         root,
         around: ClusterTopology { addresses, unheard: Vec::new() },
@@ -107,21 +114,21 @@ fn read_genesis_rules(root_file: &Path, root: &VerifiedRoot) -> Option<u32> {
     (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
 }
 
-/// Returns the rules version that was `found`, or else the oldest that the root allows. Warns if the draft would
-/// get that guess, because replicas refuse older rules only after the owners have signed.
+/// Returns `known_rules`, or else the oldest version that the root allows. Warns if the draft sets no version
+/// and so would get that guess, because replicas refuse older rules only after the owners have signed.
 fn rules_or_lower_bound(
-    found: Option<u32>,
-    wanted: Option<u32>,
+    known_rules: Option<u32>,
+    draft_rules: Option<u32>,
     root: &VerifiedRoot,
     output: CliOutput,
 ) -> Result<Option<u32>, Failure> {
-    if found.or(wanted).is_none() {
+    if known_rules.or(draft_rules).is_none() {
         output.warn(
             "the cluster's rules version is unknown, so the replicas may refuse this draft; before anyone signs, \
              set its `rules` to the value in a replica's genesis.toml, and run `quorate cluster propose`",
 )?;
     }
-    Ok(found.or(root.root().known_rules()))
+    Ok(known_rules.or(root.root().known_rules()))
 }
 
 /// Reads the replica addresses from a configuration file that `init` or `join` wrote next to the root file. A

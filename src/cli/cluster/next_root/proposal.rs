@@ -47,6 +47,8 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
     Ok(())
 }
 
+/// Prints what the draft in `file` would change, with warnings for the owners. Creates the draft from the
+/// current membership if the file does not exist.
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
     let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated, policies } =
         current;
@@ -58,15 +60,18 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
             draft
         }
     };
+
     // `root sign` works offline, so write the default rules version into the draft if it cannot be derived
     // from the current root.
     let default = Draft::default_rules_version(rules);
-    if draft.rules_version().is_none() && default != Draft::default_rules_version(root.root().known_rules()) {
+    let offline_default = Draft::default_rules_version(root.root().known_rules());
+    if draft.rules_version().is_none() && default != offline_default {
         draft.set_rules_version(default);
         draft.write(file).map_err(draft_failure)?;
     }
     let next = draft.build_next_root(&root).map_err(draft_failure)?;
     check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::config_error)?;
+
     let mut warnings = Vec::new();
     if let Some(reason) = predict_rejection_reason(&root, &next) {
         warnings.push(reason);
@@ -89,9 +94,10 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
 
 /// Returns how the next root's rules change the behaviour of the policies in force.
 fn policy_warnings(policies: Option<&Genesis>, in_force: Option<u32>, next: &Root) -> Vec<String> {
-    let newer = next.rules.filter(|next| Some(*next) > in_force).and_then(Rules::from_number);
-    match (policies, newer) {
+    let newer_rules = next.rules.filter(|next| Some(*next) > in_force).and_then(Rules::from_number);
+    match (policies, newer_rules) {
         (Some(policies), Some(next)) => describe_rules_differences(policies, next),
+        // The rules change, but the policies were not fetched, as with `--after`.
         (None, Some(next)) if in_force.is_some() => vec![format!(
             "policies may behave differently under {next}; to see which, run this command against the replicas, \
              without --after"
@@ -114,9 +120,9 @@ fn lost_replicas_warning(still_open: &[String], next: &Root) -> Option<String> {
     if next.recovery.is_none() || still_open.is_empty() {
         return None;
     }
-    let others = next.replicas.len() - still_open.len();
+    let without_lost = next.replicas.len() - still_open.len();
     let quorum = CommitteeSize::new(next.replicas.len()).ok()?.quorum();
-    let consequence = if others < quorum { "have no quorum" } else { "tolerate fewer faults" };
+    let consequence = if without_lost < quorum { "have no quorum" } else { "tolerate fewer faults" };
     Some(format!(
         "the draft keeps replicas that have not closed the epoch: {}. If they are lost, replace or remove \
          them, or the next epoch will {consequence}",
@@ -172,19 +178,28 @@ struct RootProposal {
 }
 
 impl RootProposal {
-    fn new(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
+    /// Compares the root `next` with the current root `before`. `reported` has the peer addresses of the
+    /// current replicas, by index. The caller fills in the agents and the warnings.
+    fn new(
+        file: &Path,
+        before: &Root,
+        reported: &[String],
+        rules_in_force: Option<u32>,
+        next: &Root,
+    ) -> Self {
         let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
         // A first root contains no addresses. If no replica has reported an address either, use the one in
         // the draft.
         let address = |index: usize, old: &RootReplica| {
             let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
-            let known = known.get(index).filter(|address| !address.is_empty()).cloned();
-            old.address.clone().or(known).or_else(drafted).unwrap_or_default()
+            let reported = reported.get(index).filter(|address| !address.is_empty()).cloned();
+            old.address.clone().or(reported).or_else(drafted).unwrap_or_default()
         };
         let addresses: Vec<String> =
             before.replicas.iter().enumerate().map(|(index, old)| address(index, old)).collect();
         let before = CommitteeSummary::from_root(before, &addresses);
         let after = CommitteeSummary::from_root(next, &[]);
+
         let mut changes = describe_changes(&before, &after);
         if let Some(old) = rules_in_force
             && let Some(new) = next.rules
@@ -193,6 +208,7 @@ impl RootProposal {
             changes.insert(0, format!("rules: {old} -> {new}"));
         }
         let newest = Rules::NEWEST.number();
+        // `--rules` cannot be combined with `--standby`, so no upgrade is suggested for a standby root.
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
         if next.standby {
             let note = "standby root (signed in advance): takes effect only when the cluster-wide threat level \
@@ -218,19 +234,22 @@ impl RootProposal {
     }
 }
 
+/// Returns one line for each difference between two committees.
 fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
-    let mut compare = |what: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
-        changes.extend(before.difference(&after).map(|gone| format!("- {what}{gone}")));
-        changes.extend(after.difference(&before).map(|new| format!("+ {what}{new}")));
+    let mut compare = |prefix: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
+        changes.extend(before.difference(&after).map(|gone| format!("- {prefix}{gone}")));
+        changes.extend(after.difference(&before).map(|new| format!("+ {prefix}{new}")));
     };
     let names = |names: &[String]| names.iter().cloned().collect();
     compare("owner ", names(&before.owners), names(&after.owners));
     compare("operator ", names(&before.operators), names(&after.operators));
+    // These lines describe themselves, so they need no prefix.
     compare("", names(&before.access), names(&after.access));
-    let replaced =
+    let replaced_keys =
         after.keys.iter().filter(|(holder, key)| before.keys.get(*holder).is_some_and(|old| old != *key));
-    changes.extend(replaced.map(|(holder, key)| format!("{holder} has a new key: {key}")));
+    changes.extend(replaced_keys.map(|(holder, key)| format!("{holder} has a new key: {key}")));
+    // Only a loss of fault tolerance is highlighted. The report always shows both numbers.
     if after.may_fail < before.may_fail {
         changes.push(format!("faulty replicas tolerated: {} -> only {}", before.may_fail, after.may_fail));
     }
@@ -242,6 +261,8 @@ fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<
         let [before, after] = [before, after].map(|committee| committee.protocol.name());
         changes.push(format!("consensus protocol: {before} -> {after}"));
     }
+
+    // A parameter is `None` if the root does not set it.
     let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
     if let Some(window) = window
         && before.parameters.window != Some(window)
@@ -280,6 +301,7 @@ impl fmt::Display for RootProposal {
             outdated_agents,
             warnings,
         } = self;
+        // A root that states no version counts as the oldest one.
         let rules = after.rules.unwrap_or(1);
         writeln!(
             f,
@@ -312,6 +334,7 @@ impl fmt::Display for RootProposal {
             after.owners_needed,
             after.owners.join(", ")
         )?;
+
         warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         if let Some(line) = unseen_agents_warning(unheard) {
             writeln!(f, "{line}")?;
@@ -350,6 +373,7 @@ fn write_outdated_agent_warnings(
     if more > 0 {
         names.push(format!("{more} more targets"));
     }
+    // Agents of the first release do not identify themselves, so their targets are unknown.
     if *unnamed {
         names.push("an unnamed target (see `quorate cluster show`)".to_owned());
     }

@@ -20,16 +20,17 @@ pub(super) struct RootSigningProgress {
 }
 
 impl RootSigningProgress {
+    /// Counts the signatures in `envelope`. A root needs enough of both the current owners and its own.
     pub(super) fn new(file: &Path, before: &VerifiedRoot, next: &Root, envelope: &Envelope) -> Self {
-        let signed = |root: &Root| -> Vec<String> {
+        let signing_owners = |root: &Root| -> Vec<String> {
             let owners = root.owners.iter().filter(|owner| {
                 PublicKey::from_bytes(owner.ed25519.as_bytes())
                     .is_ok_and(|key| envelope.signatures().iter().any(|(signer, _)| *signer == key.id()))
             });
             owners.map(|owner| owner.name.clone()).collect()
         };
-        let current_signers = signed(before.root());
-        let next_signers = signed(next);
+        let current_signers = signing_owners(before.root());
+        let next_signers = signing_owners(next);
         let count_missing =
             |root: &Root, signers: &[String]| (root.owner_threshold as usize).saturating_sub(signers.len());
         let missing = count_missing(before.root(), &current_signers);

@@ -10,6 +10,8 @@ use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_knowledge::{conduct::StandbyRootSummary, fold::contains_standby_root};
 use quorate_types::{Digest, Envelope, Epoch};
 
+/// Sends the signed root in `file` to the replicas, and waits for its epoch to start. With `force`, agents
+/// that are too old for the root's rules do not prevent that.
 pub(super) async fn submit(
     file: &Path,
     force: bool,
@@ -24,6 +26,7 @@ pub(super) async fn submit(
         return submit_standby_root(&envelope, &replicas, output).await;
     }
     let ClusterConnection { client, root, .. } = replicas;
+    // If the command is repeated, the root is already in force, and would not verify as its own successor.
     let is_already_current = Envelope::from_json(&bytes)
         .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == root.committee().root());
     let next = if is_already_current {
@@ -34,6 +37,7 @@ pub(super) async fn submit(
                 .with_hint("run `quorate cluster propose` to see the current epoch and who must sign")
         })?
     };
+
     let mut refusals = RefusalBuffer::new(output);
     let served_by = if force {
         client.force_root(&root, &next, refusals.buffering_callback()).await
@@ -41,6 +45,7 @@ pub(super) async fn submit(
         client.submit_root(&root, &next, refusals.buffering_callback()).await
     };
     let served_by = served_by.map_err(|error| {
+        // Each replica adopts a recovery root by itself, so a failed submission may have reached only some.
         let may_have_split =
             next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
         let failure = Failure::from(error);

@@ -36,6 +36,7 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(5);
 /// The number of consequences and details that are shown for each cause.
 const MAX_DETAILS: usize = 5;
 
+/// Runs all checks that need the cluster. It stops at the first step without which the rest cannot run.
 pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
     let connection = match flags.to_access().connect().await {
         Ok(connection) => connection,
@@ -52,6 +53,7 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
             "fix the failures above",
         );
     }
+
     let client = OperatorClient::new(connection.client.clone(), &connection.urls, TIMEOUT);
     let (root, genesis) = match fetch_configuration(flags, &connection, &client).await {
         Ok(configuration) => configuration,
@@ -67,6 +69,7 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
 /// Reports as passed each area that the replicas can assess, and in which they list no problem.
 fn pass_areas_without_problems(statuses: &[&StatusSnapshot], health: &Health, report: &mut Report) {
     for area in [Area::Database, Area::Links, Area::Telemetry, Area::Agents, Area::Policies, Area::Expiry] {
+        // While nothing new is certified, the replicas have no current data on these areas.
         if health.level == ServiceLevel::Holding
             && matches!(area, Area::Telemetry | Area::Agents | Area::Policies)
         {
@@ -77,13 +80,16 @@ fn pass_areas_without_problems(statuses: &[&StatusSnapshot], health: &Health, re
         {
             continue;
         }
-        // A consequence is reported under its cause, which may lie in another area.
+        // A problem that follows from another is printed under its cause's area. Its own area may therefore
+        // have no result yet, and must still not pass.
         if health.iter().all(|problem| problem.kind.area() != area || problem.severity == Severity::Note) {
             report.otherwise_pass(area.into(), "the replicas list no problem");
         }
     }
 }
 
+/// Adds one result for each cause that the replicas list. It fails if it reduces the service level, and a
+/// mere note passes.
 fn report_problems(health: &Health, report: &mut Report) {
     for line in health.lines(wall_clock()) {
         let cause = line.cause();
@@ -99,6 +105,7 @@ fn report_problems(health: &Health, report: &mut Report) {
     }
 }
 
+/// Checks that every replica that responds is in the root's cluster and epoch.
 fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
     let committee = root.committee();
     let differences = |status: &StatusSnapshot| {
@@ -125,7 +132,8 @@ fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &
     );
 }
 
-/// Checks what is no problem for a running cluster, but shows that its setup or an upgrade is not finished.
+/// Looks for signs of an unfinished setup or upgrade: replicas without a database, targets whose agent has
+/// never connected, and mixed versions.
 fn check_setup(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
     let without_database = statuses.iter().filter(|status| status.store.state == StoreState::Absent);
     let names = format_truncated_names(without_database.map(|status| &status.replica));
@@ -133,29 +141,38 @@ fn check_setup(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Rep
         let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
         report.warn("database", format_args!("{names}: no database"), next);
     }
-    // An agent is missed only after a minute.
-    let is_known = |row: &&TargetStatus| {
+
+    // The replicas report a silent agent only after a minute, so a target without any agent is checked here.
+    // Stopped targets and those with a reported silence are already in the list of problems.
+    let is_accounted_for = |row: &&TargetStatus| {
         row.agent_asked_ms.or(row.agent_silent_since_ms).is_some() || !row.stopped_by.is_empty()
     };
-    let known: BTreeSet<_> =
-        statuses.iter().flat_map(|status| &status.targets).filter(is_known).map(|row| &row.target).collect();
+    let accounted_for: BTreeSet<_> = statuses
+        .iter()
+        .flat_map(|status| &status.targets)
+        .filter(is_accounted_for)
+        .map(|row| &row.target)
+        .collect();
     let acting =
         genesis.present_targets().map(|(_, target)| target).filter(|target| target.mode == PolicyMode::Act);
-    let names =
-        format_truncated_names(acting.map(|target| &target.id).filter(|target| !known.contains(target)));
+    let names = format_truncated_names(
+        acting.map(|target| &target.id).filter(|target| !accounted_for.contains(target)),
+    );
     if !names.is_empty() {
         let next = "start the agent, or run `quorate agent check` on its machine";
         report.fail("agents", format_args!("no agent has connected for {names} yet"), next);
     }
-    let own = env!("CARGO_PKG_VERSION");
+
+    let own_version = env!("CARGO_PKG_VERSION");
     let other_version = |status: &StatusSnapshot| {
-        if status.version == own { Vec::new() } else { vec![status.version.clone()] }
+        if status.version == own_version { Vec::new() } else { vec![status.version.clone()] }
     };
     for (replicas, version) in group(statuses, other_version) {
-        let detail = format_args!("{replicas}: version {version}, but this program is {own}");
+        let detail = format_args!("{replicas}: version {version}, but this program is {own_version}");
         report.warn("versions", detail, "finish the upgrade (docs/upgrade.md)");
     }
-    report.otherwise_pass("versions", format_args!("this program and the replicas are version {own}"));
+    report
+        .otherwise_pass("versions", format_args!("this program and the replicas are version {own_version}"));
 }
 
 fn report_failure(area: &'static str, failure: Failure, report: &mut Report) {
@@ -165,6 +182,7 @@ fn report_failure(area: &'static str, failure: Failure, report: &mut Report) {
     }
 }
 
+/// Fetches the newest root, and the policies in force with the members of their patterns.
 async fn fetch_configuration(
     flags: &ClusterFlags,
     connection: &Connection,
@@ -173,19 +191,21 @@ async fn fetch_configuration(
     let roots = match (&connection.roots, &flags.access.root) {
         (Some(roots), _) => roots.clone(),
         (None, Some(path)) => client.fetch_root_chain(read_root(path)?).await,
+        // No root is pinned, so the replicas' first root is the starting point.
         (None, None) => {
             let first = client.fetch_first_root(|_, _| {}).await.map_err(Failure::operation_error)?;
             client.fetch_root_chain(first.root).await
         }
     };
     let root = VerifiedRoot::clone(roots.newest_root());
+    // Each request gets a new deadline, because one replica that is down can use up the previous one.
     let served = client.with_extended_deadline(TIMEOUT).await_policies(&root, |_| true, |_, _| {}).await;
     let signed = served_genesis(&served.map_err(Failure::operation_error)?)?;
     let genesis = client.with_extended_deadline(TIMEOUT).with_members(signed, &root).await;
     Ok((root, genesis.map_err(Failure::operation_error)?))
 }
 
-/// Returns each distinct text that `texts` gives, with the replicas that it applies to.
+/// Returns a pair of replica names and text for each distinct text that `texts` gives.
 fn group(
     statuses: &[&StatusSnapshot],
     texts: impl Fn(&StatusSnapshot) -> Vec<String>,
@@ -199,6 +219,8 @@ fn group(
     replicas.into_iter().map(|(text, replicas)| (format_truncated_names(replicas), text)).collect()
 }
 
+/// Checks that every target has an operator who can stop and resume it, and that the user's key, if given, is
+/// an active operator's.
 fn check_operators(
     statuses: &[&StatusSnapshot],
     connection: &Connection,
@@ -207,6 +229,7 @@ fn check_operators(
     report: &mut Report,
 ) {
     let operators = root.operators();
+    // A suspension counts if f + 1 replicas report it, or all that respond if those are fewer.
     let needed = root.committee().size().weak_quorum().min(statuses.len());
     let is_suspended =
         |name| statuses.iter().filter(|status| status.suspended.contains(name)).count() >= needed;
@@ -223,6 +246,7 @@ fn check_operators(
             add_one,
         );
     }
+
     let Some(key) = connection.signer.as_ref().map(|signer| signer.public().id()) else {
         return report.otherwise_pass("operators", "every target has an operator who can stop and resume it");
     };
@@ -240,6 +264,7 @@ fn check_operators(
 /// Compares this machine's clock with the agreed time, which is current only while the loop runs.
 fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis, report: &mut Report) {
     let next = "synchronize this machine's clock, for example with chrony";
+    // A replica has no agreed time, shown as 0, before the first reports.
     let mut times: Vec<_> = statuses
         .iter()
         .filter(|status| status.not_ready.is_empty() && status.agreed_time_ms.as_millis() > 0)
@@ -255,6 +280,7 @@ fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis,
     }
     let agreed = times[times.len() / 2]; // The median.
     let now = wall_clock();
+    // The agreed time advances once per window, so even a correct clock is ahead of it by up to this much.
     let delay = genesis.parameters.window.plus(genesis.parameters.deadline);
     if agreed.since(now) > CLOCK_TOLERANCE {
         report.fail(

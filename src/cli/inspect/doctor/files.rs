@@ -27,6 +27,7 @@ fn list_secret_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// Checks that each secret file in `directory` can be opened, and that other users cannot read it.
 pub(super) fn check_secret_files(directory: &Path, report: &mut Report) {
     let files = list_secret_files(directory).unwrap_or_else(|error| {
         report.fail("files", format_args!("cannot read {}: {error}", directory.display()), "check --dir");

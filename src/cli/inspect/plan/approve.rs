@@ -37,7 +37,8 @@ pub(super) async fn run(
     let (named, others): (Vec<AwaitingPlan>, Vec<AwaitingPlan>) =
         awaiting.into_iter().partition(|awaiting| name.matches_plan(awaiting.seq, awaiting.plan));
     let [awaiting] = named.as_slice() else { return Err(no_unique_match_error(&name, &named, &others)) };
-    // The plan's context is optional, so waiting for it must not use up the time for signing.
+    // Describing the plan can wait for optional details. The deadline is restored afterwards, so that this
+    // does not use up the time for signing.
     let time_left = session.replicas.client.time_left();
     let plan = PlanDescriber::default().describe(&session.replicas, awaiting, session.operator()).await?;
     output.event(&Printed(&plan))?;
@@ -51,6 +52,8 @@ pub(super) async fn run(
     submit_and_report(&session, action, output).await
 }
 
+/// Returns the failure for a name that matches several waiting plans (`named`) or none. `others` are the
+/// waiting plans that it does not match.
 fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {
     let list = |plans: &[AwaitingPlan]| {
         let plans =

@@ -36,6 +36,8 @@ use quorate_plan::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json};
 
+/// Replays a cycle, and prints its inputs, each policy's decision and the resulting plans. `targets` is a
+/// pattern that selects which instances of templates are shown.
 pub(super) fn run(
     loaded: &LoadedBundle,
     targets: Option<&str>,
@@ -50,6 +52,7 @@ pub(super) fn run(
     let policies = &snapshot.genesis.policies;
     let index_by_digest: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
     let policy_index = |plan: &Plan| index_by_digest.get(&plan.policy).copied();
+    // Each plan is paired with the name of its output event. Advice is a plan from shadow mode.
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
 
@@ -69,8 +72,10 @@ pub(super) fn run(
         let overridden = match policy_index(plan) {
             Some(index) if hidden.contains(&index) => continue,
             Some(index) => overridden_by.remove(&policies[index].name).unwrap_or_default(),
+            // A plan that comes from a proposal has no policy.
             None => Vec::new(),
         };
+        // Such a plan has its proposal's ID in place of a policy's digest.
         for proposal in snapshot.restraints.proposals.due.iter().filter(|due| due.id == plan.policy) {
             let status = ProposalStatus { proposal: proposal.clone(), delay: None };
             output.event(&ProposalEvent { status: &status })?;
@@ -143,6 +148,7 @@ struct CycleExplanation {
 }
 
 impl CycleExplanation {
+    /// Summarizes the cycle. A replica that may have missed samples of any source is listed as partial.
     fn new(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
         let mut reporters = Vec::new();
         let mut partial = Vec::new();
@@ -215,6 +221,7 @@ struct PolicyExplanation {
 }
 
 impl PolicyExplanation {
+    /// Explains the policy at `index` in the genesis. `findings` has its own and those that it refers to.
     fn new(
         index: usize,
         policy: &Policy,
@@ -222,7 +229,8 @@ impl PolicyExplanation {
         snapshot: &Snapshot<'_>,
         findings: &[Finding],
     ) -> Self {
-        let own = findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
+        let own_findings =
+            findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
         let readings = snapshot.genesis.readings_for_policy(index, &snapshot.readings);
         let mut reads = describe_inputs(policy, |_, indicator| describe_indicator(indicator));
         if let Some(period) = policy.summed_period() {
@@ -236,7 +244,7 @@ impl PolicyExplanation {
                 readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
             }),
             parts: describe_expression_parts(&policy.condition, &readings, snapshot.window, findings),
-            findings: own.map(|finding| describe_finding(finding, snapshot.window)).collect(),
+            findings: own_findings.map(|finding| describe_finding(finding, snapshot.window)).collect(),
             decision: decision.clone(),
             account: decision.to_string(),
         }
@@ -277,6 +285,8 @@ struct PlanExplanation {
 }
 
 impl PlanExplanation {
+    /// Explains a recomputed plan. `over` lists the policies that it overrode, and `certified` is the body of
+    /// the served plan to compare it with.
     fn new(
         event: &'static str,
         plan: &Plan,
@@ -336,8 +346,8 @@ impl fmt::Display for PlanExplanation {
     }
 }
 
-/// Formats each series that the policy reads, using `describe`. If there are several, each is
-/// prefixed with its input name.
+/// Formats each series that the policy reads, using `describe`, which gets the input's index and indicator.
+/// If there are several, each is prefixed with its input name.
 fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
@@ -369,8 +379,8 @@ fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> Stri
             return describe(0, &policy.indicator);
         }
     };
-    let further = policy.condition.additional_indicators();
-    let indicators = std::iter::once(&policy.indicator).chain(further).enumerate();
+    let additional = policy.condition.additional_indicators();
+    let indicators = std::iter::once(&policy.indicator).chain(additional).enumerate();
     let named = names.into_iter().zip(indicators);
     let output: Vec<String> =
         named.map(|(name, (input, indicator))| format!("{name} = {}", describe(input, indicator))).collect();
@@ -388,16 +398,18 @@ fn describe_expression_parts(
     let Condition::Expression { expression, .. } = condition else { return Vec::new() };
     let ranges: Vec<Option<ValueRange>> =
         readings.iter().map(|reading| reading.value().map(Into::into)).collect();
-    let found = |policy: &str| {
-        let is_its =
+    let finding_holds = |policy: &str| {
+        let is_current_finding =
             |finding: &&Finding| finding.window == window && finding.policy.as_deref() == Some(policy);
-        Truth::from_finding(findings.iter().find(is_its))
+        Truth::from_finding(findings.iter().find(is_current_finding))
     };
-    let names = expression.format_subexpressions(|input| expression.names()[input].clone());
-    let numbers = expression.format_subexpressions(|input| {
+
+    // Each step is formatted twice: with the inputs' names, and with their values.
+    let with_names = expression.format_subexpressions(|input| expression.names()[input].clone());
+    let with_values = expression.format_subexpressions(|input| {
         ranges.get(input).copied().flatten().map_or_else(|| "?".to_owned(), |range| range.to_string())
     });
-    let values = expression.evaluate(&ranges, found);
+    let values = expression.evaluate(&ranges, finding_holds);
     let mut parts = Vec::new();
     for (index, (step, value)) in expression.steps().iter().zip(values).enumerate() {
         let holds = match value {
@@ -409,10 +421,11 @@ fn describe_expression_parts(
             StepValue::Unknown(_) => "cannot be decided",
             StepValue::Number(_) => continue,
         };
+        // Steps that only combine other conditions get no line.
         if matches!(step, ExpressionStep::Compare(_)) {
-            parts.push(format!("{} {holds}: {}", names[index], numbers[index]));
+            parts.push(format!("{} {holds}: {}", with_names[index], with_values[index]));
         } else if matches!(step, ExpressionStep::Found(_)) {
-            parts.push(format!("{} {holds}", names[index]));
+            parts.push(format!("{} {holds}", with_names[index]));
         }
     }
     parts
@@ -421,13 +434,13 @@ fn describe_expression_parts(
 /// Returns the policies that tried to change a target in this cycle but were overridden by another policy,
 /// keyed by the name of the overriding policy.
 fn overridden_policies(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
-    let mut passed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut overridden: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for PolicyReport { policy, decision } in &report.policies {
         if let PolicyDecision::Held { why: HoldReason::TargetTaken { by, wanted, .. } } = decision {
-            passed.entry(by).or_default().push(format!("policy {policy}, which wanted {wanted}"));
+            overridden.entry(by).or_default().push(format!("policy {policy}, which wanted {wanted}"));
         }
     }
-    passed
+    overridden
 }
 
 fn describe_finding(finding: &Finding, window: WindowIndex) -> String {
@@ -439,10 +452,11 @@ fn describe_finding(finding: &Finding, window: WindowIndex) -> String {
     words
 }
 
+/// Describes a target's recent plans, each policy's track record on it, and any plan that awaits a rollback.
 fn describe_plan_history(state: &TargetState) -> String {
     let policies: BTreeSet<&str> = state.recent_plans.iter().map(|plan| plan.policy.as_str()).collect();
     let policies: Vec<&str> = policies.into_iter().collect();
-    let mut words = match state.recent_plans.last() {
+    let mut text = match state.recent_plans.last() {
         None => "no plan in the last hour".to_owned(),
         Some(newest) => format!(
             "plans in the last hour: {}, the newest at {}, by {}",
@@ -452,29 +466,29 @@ fn describe_plan_history(state: &TargetState) -> String {
         ),
     };
     for (policy, record) in &state.records {
-        let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: reported } = record;
-        words += &format!(
+        let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: notified_symptom_start } =
+            record;
+        text += &format!(
             "; outcomes of plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive"
         );
         if *failures_in_a_row > 0 {
-            words += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
+            text += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
         }
-        if let Some(since) = reported {
-            words += &format!(", last notified about a symptom that started at {}", Utc(*since));
+        if let Some(since) = notified_symptom_start {
+            text += &format!(", last notified about a symptom that started at {}", Utc(*since));
         }
     }
     for (policy, AdviceRecord { needless, regretted, unknown, .. }) in &state.advice {
-        words += &format!(
+        text += &format!(
             "; outcomes of the unapplied shadow-mode plans of {policy}: {regretted} regretted (needed, \
                  as the symptom persisted), {needless} needless (the symptom ended by itself), {unknown} \
                  unknown"
         );
     }
     if let Some(failed) = &state.failed {
-        words +=
-            &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
+        text += &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
     }
-    words
+    text
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
 
+/// Recomputes the cycle's plans, and prints those that the user selected, or all. If there is a certified
+/// plan, it fails unless the recomputed one has the same bytes.
 pub(super) fn run(loaded: &LoadedBundle, output: CliOutput) -> Result<ExitCode, Failure> {
     let planned = loaded.bundle.replay();
     // The body of an advice is the plan that it proposes.
@@ -24,7 +26,7 @@ pub(super) fn run(loaded: &LoadedBundle, output: CliOutput) -> Result<ExitCode, 
     let chosen: Vec<(&Plan, Vec<u8>)> = match (&loaded.certified, &loaded.name) {
         (Some(certified), _) => {
             let certified = parse_plan(certified)?;
-            // One target may have both a plan and advice from policies in shadow mode.
+            // One target may have both a plan and shadow-mode advice, so the policy must match too.
             let is_same = |plan: &Plan| (&plan.target, plan.policy) == (&certified.target, certified.policy);
             plans.filter(|(plan, _)| is_same(plan)).collect()
         }
@@ -64,15 +66,16 @@ fn check_plans_identical(replayed: &[u8], certified: &[u8]) -> Result<(), Failur
     let fields = |body: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body);
     let replayed = fields(replayed).map_err(Failure::refusal_error)?;
     let certified = fields(certified).map_err(Failure::refusal_error)?;
-    let differs = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
-    let reported = match differs {
+    let first_difference = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
+    let message = match first_difference {
         Some((field, value)) => {
-            let other = replayed.get(field).cloned().unwrap_or_default();
-            format!("the plan has {field} {value}, but the bundle yields {other}")
+            let replayed_value = replayed.get(field).cloned().unwrap_or_default();
+            format!("the plan has {field} {value}, but the bundle yields {replayed_value}")
         }
+        // All of the certified plan's fields match, so the two differ in their encoding.
         None => "the plan's bytes are not the canonical encoding".to_owned(),
     };
-    Err(Failure::refusal_error(anyhow::anyhow!(reported)).with_hint(
+    Err(Failure::refusal_error(anyhow::anyhow!(message)).with_hint(
         "check the plan's `evidence` field first: a plan can be replayed only from its own bundle",
     ))
 }

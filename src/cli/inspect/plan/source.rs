@@ -42,11 +42,13 @@ impl FromStr for PlanName {
     type Err = InvalidPlanName;
 
     fn from_str(text: &str) -> Result<Self, InvalidPlanName> {
+        // A longer number could also be the start of a digest, and is read as one.
         if text.len() < MIN_DIGEST_DIGITS
             && let Ok(number) = text.parse()
         {
             return Ok(Self::Cycle(CycleNumber::new(number)));
         }
+        // Abbreviated digests are printed with two trailing dots, which may be pasted with them.
         let digits = text.trim_end_matches("..");
         let is_hexadecimal = digits.chars().all(|digit| matches!(digit, '0'..='9' | 'a'..='f'));
         if is_hexadecimal && (MIN_DIGEST_DIGITS..=64).contains(&digits.len()) {
@@ -140,6 +142,7 @@ impl LoadedBundle {
     }
 }
 
+/// Finds the named plan among a replica's recent plans and advice, and fetches its evidence bundle.
 pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<LoadedBundle, Failure> {
     let name = source.name.clone().ok_or_else(|| {
         Failure::usage_error(anyhow::anyhow!(
@@ -161,6 +164,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             matching.push((plan, body.to_vec()));
         }
     }
+
     let (plan, body) = match matching.as_slice() {
         [one] => one,
         // All plans from one cycle share the same bundle.
@@ -178,6 +182,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             .with_hint("give more digits of the digest"));
         }
     };
+
     let bytes = replica.fetch_bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
         let reported =
@@ -186,6 +191,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             .with_hint("query another replica, and investigate the replica that returned this bundle"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refusal_error)?;
+    // If the name selects several plans of a cycle, there is no single plan to compare with.
     let certified = (matching.len() == 1).then(|| body.clone());
     Ok(LoadedBundle { bundle, name: Some(name), certified, bytes })
 }

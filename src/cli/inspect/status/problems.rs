@@ -23,23 +23,24 @@ impl fmt::Display for ProblemList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.health.headline())?;
         let causes = self.health.lines(self.now);
-        let mut left = self.max_lines;
+        let mut lines_left = self.max_lines;
         for (index, cause) in causes.iter().enumerate() {
-            let Some(spare) = left.checked_sub(LINES_PER_CAUSE) else {
+            let Some(spare_lines) = lines_left.checked_sub(LINES_PER_CAUSE) else {
                 let more = format_count(causes.len() - index, "more problem");
                 return writeln!(f, "{more}: run `quorate status -o jsonl` to list all of them");
             };
             // Details must not push out the causes that follow.
             let reserved = LINES_PER_CAUSE * (causes.len() - index - 1);
-            let details = cause.details.len().min(self.max_details).min(spare.saturating_sub(reserved));
-            left = spare - details;
+            let detail_count =
+                cause.details.len().min(self.max_details).min(spare_lines.saturating_sub(reserved));
+            lines_left = spare_lines - detail_count;
             let mark = match cause.severity {
                 Severity::Page => "PAGE",
                 Severity::Warning => "warn",
                 Severity::Note => "note",
             };
             writeln!(f, "{mark}  {}", cause.headline)?;
-            cause.details[..details].iter().try_for_each(|detail| writeln!(f, "      - {detail}"))?;
+            cause.details[..detail_count].iter().try_for_each(|detail| writeln!(f, "      - {detail}"))?;
             writeln!(f, "      next: {}", cause.next)?;
         }
         Ok(())

@@ -32,12 +32,14 @@ pub(super) struct StatusSummary<'a> {
 }
 
 impl<'a> StatusSummary<'a> {
+    /// Builds the summary, and asks one replica to explain the first few firing policies.
     pub(super) async fn fetch(lines: &'a [ReplicaStatusResult], client: &HttpClient) -> Self {
         let mut summary = Self { lines, reasons: Vec::new() };
         let Some((url, status)) = median_status(lines) else { return summary };
         let replica = ReplicaClient::new(client.clone(), url);
         for policy in firing_policies(status).take(MAX_REASONS) {
             let page = fetch_page::<WhyPage>(&replica, "/v1/why", &[("name", Some(policy.to_owned()))]).await;
+            // The reasons are optional, so the first failure ends the requests.
             let Ok(WhyPage { explanations, .. }) = page else { break };
             if let Some(explanation) = explanations.iter().find(|explanation| explanation.policy == policy) {
                 summary.reasons.push(format!("{policy}: {}", explanation.summary));
@@ -49,7 +51,7 @@ impl<'a> StatusSummary<'a> {
 
 impl fmt::Display for StatusSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut write = |line: String| match line.char_indices().nth(MAX_LINE_CHARS) {
+        let mut write_clipped = |line: String| match line.char_indices().nth(MAX_LINE_CHARS) {
             Some(_) => writeln!(f, "{}...", String::from_iter(line.chars().take(MAX_LINE_CHARS - 3))),
             None => writeln!(f, "{line}"),
         };
@@ -60,6 +62,8 @@ impl fmt::Display for StatusSummary<'_> {
             max_lines: MAX_PROBLEM_LINES,
             max_details: MAX_DETAILS,
         };
+        // The counts come from the replica with the median progress, so a lagging or lying one cannot skew
+        // them.
         let Some((_, median)) = median_status(self.lines) else {
             writeln!(f, "no replica answers")?;
             let errors =
@@ -71,21 +75,22 @@ impl fmt::Display for StatusSummary<'_> {
                 "      next: check the addresses, that the replicas run, and that your key or token is valid",
             );
         };
-        list.to_string().lines().try_for_each(|line| write(line.to_owned()))?;
+
+        list.to_string().lines().try_for_each(|line| write_clipped(line.to_owned()))?;
         let ready = self.lines.iter().filter(|line| line.is_ready()).count();
         let asked = self.lines.len();
         let StatusSnapshot { quorum, replicas, targets, .. } = median;
         let needed =
             if *replicas > 1 { format!("; the quorum is {quorum} of {replicas}") } else { String::new() };
-        write(format!("replicas  {ready} of {asked} ready{needed}"))?;
+        write_clipped(format!("replicas  {ready} of {asked} ready{needed}"))?;
         let stopped = targets.iter().filter(|target| !target.stopped_by.is_empty()).count();
-        write(format!("targets   {}, of which {stopped} stopped", targets.len()))?;
-        write(format!(
+        write_clipped(format!("targets   {}, of which {stopped} stopped", targets.len()))?;
+        write_clipped(format!(
             "policies  {}, of which {} firing",
             median.policies.count,
             firing_policies(median).count()
         ))?;
-        self.reasons.iter().try_for_each(|reason| write(format!("    {reason}")))?;
+        self.reasons.iter().try_for_each(|reason| write_clipped(format!("    {reason}")))?;
         write!(f, "more: `quorate status --details`, `quorate why NAME`, `quorate history`")
     }
 }

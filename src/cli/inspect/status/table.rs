@@ -28,6 +28,7 @@ pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 const COLUMN_HEADINGS: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
 
+/// Returns a replica's cells, in the order of [`COLUMN_HEADINGS`]. A value that it does not have yet is `-`.
 fn replica_row(status: &StatusSnapshot) -> [String; 10] {
     let connected = status.peers.iter().filter(|peer| peer.connected).count();
     let store = match (status.store.state, status.store.lag_heights) {
@@ -55,6 +56,7 @@ fn replica_row(status: &StatusSnapshot) -> [String; 10] {
 impl fmt::Display for StatusTable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows: Vec<_> = statuses(self.0).map(replica_row).collect();
+        // If no replica responds, only their errors are shown.
         if !rows.is_empty() {
             let health = Health::assess(self.0);
             let list = ProblemList {
@@ -125,6 +127,7 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
     for status in statuses(lines) {
         for finding in &status.findings {
+            // A finding comes from a policy, contradicts a receipt (`claim`), or is about the control loop.
             let about = finding.policy.as_deref().or(finding.claim.as_deref());
             let key = (about, finding.symptom.as_str(), finding.since_ms);
             let (_, replicas) = findings.entry(key).or_insert((finding, Vec::new()));
@@ -133,10 +136,10 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
         let by = if finding.policy.is_some() { "found by" } else { "found for" };
-        let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
+        let details = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
         let about = about.unwrap_or("the control loop itself");
         let only = format_replica_subset_suffix(&replicas, lines);
-        writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
+        writeln!(f, "{by} {about}: {symptom} since {}{details}{only}", Utc(since))?;
     }
     Ok(())
 }
@@ -195,6 +198,8 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             replicas.push(&status.replica);
         }
     }
+
+    // In a large fleet, leave out the targets that need no attention.
     let all = targets.len();
     if all > MAX_SECTION_LINES {
         targets.retain(|(.., mode), (_, replicas)| {
@@ -207,6 +212,8 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             all - targets.len()
         )?;
     }
+
+    // If too many still remain, the rest are only counted, by mode.
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
     if targets.len() > MAX_SECTION_LINES {
@@ -216,6 +223,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             *unlisted.entry(mode).or_default() += 1;
         }
     }
+
     for ((name, seq, _), (target, replicas)) in targets {
         let only = format_replica_subset_suffix(&replicas, lines);
         let mode = describe_target_mode(target);
@@ -274,17 +282,17 @@ fn write_unready_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResu
 
 /// Writes what each replica has rejected from each source, whether or not a policy reads it.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for reported in statuses(lines) {
-        for (source, over) in
-            reported.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
+    for replica_status in statuses(lines) {
+        for (source, excess) in
+            replica_status.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
         {
-            writeln!(f, "{}: source {source} {over}", reported.replica)?;
+            writeln!(f, "{}: source {source} {excess}", replica_status.replica)?;
         }
-        for above in reported.sources.iter().filter_map(SourceStatus::quota_loss) {
-            writeln!(f, "{}: {above}", reported.replica)?;
+        for loss in replica_status.sources.iter().filter_map(SourceStatus::quota_loss) {
+            writeln!(f, "{}: {loss}", replica_status.replica)?;
         }
-        for refused in reported.sources.iter().filter_map(SourceStatus::rejected_points_warning) {
-            writeln!(f, "{}: {refused}", reported.replica)?;
+        for refused in replica_status.sources.iter().filter_map(SourceStatus::rejected_points_warning) {
+            writeln!(f, "{}: {refused}", replica_status.replica)?;
         }
     }
     Ok(())
@@ -320,6 +328,7 @@ fn describe_target_mode(target: &TargetStatus) -> String {
         )
     };
     let stops: Vec<String> = target.stopped_by.iter().map(stop).collect();
+    // A stop or a missing approval explains the mode. Otherwise only a new plan changes it.
     if !stops.is_empty() {
         return format!("{mode}, stopped by {}", stops.join(" and by "));
     }
@@ -363,6 +372,7 @@ fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]
     Ok(())
 }
 
+/// Writes how many documents each replica has refused, by kind and reason.
 fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     for status in statuses(lines) {
         for RefusedStatus { document, stage, reason, count } in &status.refused {

@@ -33,6 +33,7 @@ pub(super) struct ApplyArguments {
     pub(super) operator: OperatorArguments,
 }
 
+/// Connects as an operator, and compares the file with the active policies. It signs nothing.
 pub(super) async fn prepare_change(
     file: PolicyFile,
     arguments: &ApplyArguments,
@@ -44,6 +45,7 @@ pub(super) async fn prepare_change(
     Ok((session, wanted))
 }
 
+/// Prints the change with its warnings, and signs it. A dangerous change needs `--force`.
 pub(super) async fn apply(
     wanted: PolicyChange,
     arguments: &ApplyArguments,
@@ -54,10 +56,12 @@ pub(super) async fn apply(
         output.human_line(note)?;
     }
     report_unmatched_names(&wanted, &arguments.operator.cluster().access, output).await?;
+    // These policies are already in force, so there is nothing to sign.
     if wanted.diff.is_empty() {
         output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
         return Ok(ExitCode::Done);
     }
+
     output.human_line(&wanted.diff)?;
     for warning in time_zone_warnings(&wanted.genesis.governance, wall_clock()) {
         output.warn(warning)?;
@@ -69,6 +73,7 @@ pub(super) async fn apply(
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
+
     if !arguments.force
         && let Some(warning) = wanted.cut_off_warning()
     {
@@ -102,6 +107,8 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
         return Err(refuse("the file has no policies and no targets")
             .with_hint("`quorate policy show` prints the active ones; to remove them all, add --force"));
     }
+
+    // A removal is large if it has many items, or at least half of all and more than one.
     let is_large = |removed: usize, all: usize| removed >= MANY || (removed > 1 && 2 * removed >= all);
     let [(policies, all_policies), (targets, all_targets)] = removals;
     if !is_large(policies, all_policies) && !is_large(targets, all_targets) {
@@ -109,9 +116,11 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
     }
     let summary =
         format!("this removes {policies} of {all_policies} policies and {targets} of {all_targets} targets");
+    // A script cannot answer a question, so it only gets a warning.
     if !io::stdin().is_terminal() || output.format() != OutputFormat::Human {
         return Ok(output.warn(summary)?);
     }
+
     let question = format!("{summary}; type yes to sign it: ");
     // The output may go to a pipe, where nobody would see the question.
     let terminal = File::options().write(true).open("/dev/tty");
@@ -135,6 +144,8 @@ pub(super) async fn report_unmatched_names(
     unmatched::print(&unmatched::find(&wanted.preview(), KnownObjects::Members, access).await, output)
 }
 
+/// Warns about each proposal that holds a target which the change removes, because its earlier state would
+/// never be restored.
 pub(super) async fn warn_of_ended_holds(
     wanted: &PolicyChange,
     replicas: &ClusterConnection,

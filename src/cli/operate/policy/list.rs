@@ -75,6 +75,7 @@ impl fmt::Display for PolicyLine<'_> {
             (_, false) => (*action).to_owned(),
         };
         write!(f, "{name:<width$}  {:<6}  {action:<16}  {}", mode.unwrap_or("-"), target.unwrap_or("-"))?;
+        // A template's pattern is followed by the number of targets that it matches.
         if target.is_some_and(|target| target.contains('*')) {
             write!(f, " ({instances})")?;
         }

@@ -71,31 +71,37 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let mut series = None;
     let mut warnings = Vec::new();
     let mut instances = Vec::new();
-    let outline = file.placeholder_genesis();
+    let file_genesis = file.placeholder_genesis();
     let FetchedState { in_force, series: list } =
-        fetch_series_and_policies(&arguments, needs_members(outline), &mut warnings).await?;
+        fetch_series_and_policies(&arguments, needs_members(file_genesis), &mut warnings).await?;
+    // A file does not list its patterns' members, so they come from the policies in force.
     let genesis = &match &in_force {
-        Some(in_force) => preview_members(outline, in_force),
-        None => outline.clone(),
+        Some(in_force) => preview_members(file_genesis, in_force),
+        None => file_genesis.clone(),
     };
     if let Some(list) = list {
         series = Some(list.series.len());
         instances = check_against_series(&file, genesis, list, &mut warnings);
     }
+
+    // Warnings fail `--strict` and notes do not. A text that is in both lists stays only as a warning.
     let mut coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
-    let under_rules = warnings_under_rules(genesis);
+    let rules_warnings = warnings_under_rules(genesis);
     let mut notes = file.advisory_notes();
     notes.extend(coverage.take_note(genesis));
-    notes.retain(|note| !under_rules.contains(note));
+    notes.retain(|note| !rules_warnings.contains(note));
     let known = if in_force.is_some() { KnownObjects::Members } else { KnownObjects::None };
     for name in unmatched::find(genesis, known, &arguments.access).await {
+        // The name's text replaces any note that has the same start but no suggestion.
         notes.retain(|note| !name.text.starts_with(note));
+        // A name that nearly matches an object is probably a typo.
         if name.is_near {
             warnings.push(name.text);
         } else {
             notes.push(name.text);
         }
     }
+
     let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
@@ -112,7 +118,7 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         warnings: [
             file.relay_warnings(),
             file.conflict_warnings(),
-            under_rules,
+            rules_warnings,
             time_zone_warnings(&genesis.governance, wall_clock()),
             coverage.warnings,
             warnings,
@@ -133,8 +139,8 @@ fn check_against_series(
 ) -> Vec<InstanceMatches> {
     // If the replica runs a rules version that this binary does not support, use the newest supported one.
     let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
-    let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
-    let known = ReportedSeriesIndex::new(rules, genesis.parameters.longest_hold, &posted);
+    let reported: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
+    let index = ReportedSeriesIndex::new(rules, genesis.parameters.longest_hold, &reported);
     let under_replica_rules = Genesis { rules, ..genesis.clone() };
     if let Err(error) = under_replica_rules.check() {
         warnings.push(error.to_string());
@@ -142,21 +148,22 @@ fn check_against_series(
 
     let mut matches = Vec::new();
     for (policy, indices) in genesis.declarations() {
+        // A condition on a calendar reads no series.
         if policy.calendar_condition().is_some() {
             continue;
         }
         let instances = &genesis.policies[indices];
-        warnings.extend(policy_warnings(&policy.name, instances, &known));
+        warnings.extend(policy_warnings(&policy.name, instances, &index));
         warnings.extend(
             instances
                 .iter()
                 .find_map(|instance| bucket_warning(&policy.name, instance, rules, &list.histograms)),
         );
         if policy.for_each.is_some() {
-            matches.extend(instances.iter().map(|instance| InstanceMatches::from_policy(instance, &known)));
+            matches.extend(instances.iter().map(|instance| InstanceMatches::from_policy(instance, &index)));
         }
     }
-    warnings.extend(unmatched_state_selector_warnings(file, &known));
+    warnings.extend(unmatched_state_selector_warnings(file, &index));
     matches
 }
 
@@ -187,6 +194,7 @@ async fn fetch_series_and_policies(
         };
         Ok::<_, Failure>(FetchedState { in_force, series: Some(client.fetch_series().await?) })
     };
+    // The user named this replica, so its failure is an error.
     if let Some(replica) = &arguments.replica {
         return fetch_from(Some(replica)).await;
     }
@@ -213,19 +221,24 @@ async fn fetch_series_and_policies(
 
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
 /// instances is reported once.
-fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let mut blind: Vec<&Policy> =
-        policies.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
-    // An engine exports these counters only after their first event, so only a policy without any of them is suspect.
-    let is_read = |policy: &Policy| {
-        !policy.selectors().into_iter().all(|selector| known.has_unmatched_selector([selector]))
+fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
+    let mut unmatched: Vec<&Policy> =
+        instances.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
+    // A `failing` condition counts failures and successes, and an engine exports each counter only after its
+    // first event. So one series for any instance shows that the selectors are right.
+    let has_any_series = |policy: &Policy| {
+        policy.selectors().into_iter().any(|selector| known.matching_series(selector).next().is_some())
     };
-    if policies.iter().any(|policy| matches!(policy.condition, Condition::Failing(_)) && is_read(policy)) {
-        blind.clear();
+    if instances
+        .iter()
+        .any(|policy| matches!(policy.condition, Condition::Failing(_)) && has_any_series(policy))
+    {
+        unmatched.clear();
     }
-    let mut doubts = Vec::new();
-    if let Some(first) = blind.first() {
-        let what = match (blind.len(), policies.len()) {
+
+    let mut warnings = Vec::new();
+    if let Some(first) = unmatched.first() {
+        let what = match (unmatched.len(), instances.len()) {
             (1, _) => format!("policy {}", first.name),
             (count, all) => {
                 format!(
@@ -234,15 +247,17 @@ fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<
                 )
             }
         };
-        doubts.extend(unmatched_selector_warnings(&what, first.selectors(), known));
+        warnings.extend(unmatched_selector_warnings(&what, first.selectors(), known));
     }
+
+    // Each of these problems is reported only for the first instance that has it.
     let what = format!("policy {name}");
-    let mut misread =
-        policies.iter().map(|policy| missing_statistic_warnings(&what, policy, known).collect::<Vec<_>>());
-    doubts.extend(misread.find(|reported| !reported.is_empty()).unwrap_or_default());
-    doubts.extend(policies.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
-    doubts.extend(policies.iter().find_map(|policy| missing_label_warning(&what, policy, known)));
-    doubts
+    let mut statistic_warnings =
+        instances.iter().map(|policy| missing_statistic_warnings(&what, policy, known).collect::<Vec<_>>());
+    warnings.extend(statistic_warnings.find(|reported| !reported.is_empty()).unwrap_or_default());
+    warnings.extend(instances.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
+    warnings.extend(instances.iter().find_map(|policy| missing_label_warning(&what, policy, known)));
+    warnings
 }
 
 /// Returns a warning if the policy's threshold lies inside a histogram bucket, so that the comparison cannot
@@ -291,6 +306,7 @@ struct InstanceMatches {
 }
 
 impl InstanceMatches {
+    /// Counts the series that a policy matches, and formats the first few as `name{attribute=value}`.
     fn from_policy(policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Self {
         let selectors = BTreeSet::from_iter(policy.selectors());
         let mut found = selectors.into_iter().flat_map(|selector| known.matching_series(selector));
@@ -361,19 +377,22 @@ fn missing_statistic_warnings(
     policy: &Policy,
     known: &ReportedSeriesIndex<'_>,
 ) -> impl Iterator<Item = String> {
-    let read = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    read.filter_map(move |Indicator { selector, statistic, .. }| {
-        let has: BTreeSet<&str> = known
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
+    indicators.filter_map(move |Indicator { selector, statistic, .. }| {
+        let available: BTreeSet<&str> = known
             .matching_series(selector)
-            .flat_map(|posted| &posted.statistics)
+            .flat_map(|series| &series.statistics)
             .map(String::as_str)
             .collect();
         let name = &selector.name;
         let statistic = statistic.as_str();
-        let lacks = !has.is_empty() && !has.contains(statistic);
-        let has = has.into_iter().collect::<Vec<_>>().join(", ");
+        // A selector that matches no series has its own warning.
+        let lacks = !available.is_empty() && !available.contains(statistic);
+        let available = available.into_iter().collect::<Vec<_>>().join(", ");
         lacks.then(|| {
-            format!("{what} reads `{statistic}` of {name}, but that series has only these statistics: {has}")
+            format!(
+                "{what} reads `{statistic}` of {name}, but that series has only these statistics: {available}"
+            )
         })
     })
 }
@@ -385,6 +404,7 @@ fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesInde
         [(&policy.indicator, &failing.failure_filter), (&failing.successes, &failing.success_filter)];
     filters.into_iter().find_map(|(Indicator { selector, .. }, filter)| {
         let keys = Vec::from_iter(known.matching_series(selector).map(|posted| &posted.key));
+        // A selector that matches no series has its own warning.
         let is_missing = |label: &&String| {
             !keys.is_empty()
                 && keys.iter().all(|key| key.attributes.get(*label).or(key.resource.get(*label)).is_none())
@@ -398,14 +418,14 @@ fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesInde
 /// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
-    let apart = known.matching_series(selector).filter_map(|posted| posted.apart).min()?;
+    let interval = known.matching_series(selector).filter_map(|series| series.apart).min()?;
     let name = &selector.name;
-    let seconds = apart.as_millis() / 1000;
-    // Longer gaps lie between rare events, and not between exports.
-    let is_exported = known.lookback.is_some_and(|lookback| apart <= lookback);
+    let seconds = interval.as_millis() / 1000;
+    // A gap longer than the lookback separates rare events, and is not the sender's export interval.
+    let is_export_interval = known.lookback.is_some_and(|lookback| interval <= lookback);
     match &policy.condition {
         Condition::Threshold { .. }
-            if is_exported && policy.over.is_some_and(|over| over < apart.times(2)) =>
+            if is_export_interval && policy.over.is_some_and(|over| over < interval.times(2)) =>
         {
             Some(format!(
                 "{what} may miss events: samples of {name} arrive {seconds} s apart, and an increase is certain only if \
@@ -413,22 +433,23 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
                 2 * seconds
             ))
         }
-        _ if policy.silence_duration().is_some_and(|silence| silence <= apart) => Some(format!(
+        _ if policy.silence_duration().is_some_and(|silence| silence <= interval) => Some(format!(
             "{what} can fire between two exports: samples of {name} arrive {seconds} s apart; allow a silence of at \
              least {} s",
             2 * seconds
         )),
-        Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
+        // `for` is set, but is shorter than the interval.
+        Condition::Threshold { hold, .. } if (Millis::new(1)..interval).contains(hold) => Some(format!(
             "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
                  confirm the condition, and samples of {name} arrive {seconds} s apart"
         )),
         Condition::Detection { detection, .. } if detection.fires_on_single_value() => {
-            let samples = if matches!(**detection, DetectorSpec::LevelShift) {
+            let method = if matches!(**detection, DetectorSpec::LevelShift) {
                 DetectionMethod::LevelShift
             } else {
                 DetectionMethod::Outlier
             };
-            let minutes = samples.warm_up_samples() * seconds / 60;
+            let minutes = method.warm_up_samples() * seconds / 60;
             (minutes > 60).then(|| {
                 format!(
                     "{what} must learn for {} h before it can detect anything: samples of {name} arrive \
@@ -450,11 +471,14 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
     }
 }
 
+/// Explains why a selector matches no series: no series has its name, none its source, or none its
+/// attributes.
 fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> String {
     let keys = || known.series.iter().map(|posted| &posted.key);
     let named: Vec<&SeriesKey> = keys().filter(|key| key.name == selector.name).collect();
     let Some(first) = named.first() else {
         let near = suggestion_suffix(&selector.name, keys().map(|key| key.name.as_str()));
+        // Without a similar name, a typo is unlikely, and the points may have been rejected.
         let refused = if near.is_empty() {
             "; if a source sends it, see `quorate status` for rejected points"
         } else {

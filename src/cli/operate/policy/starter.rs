@@ -22,6 +22,8 @@ const MAX_ATTEMPTS: u32 = 300;
 /// The attempts within which a running `quorate up` has started the watcher.
 const START_ATTEMPTS: u32 = 15;
 
+/// Shows how the newest starter would change a team's policies. If `should_apply` is set, it also starts the
+/// watcher, signs the change and saves the file.
 pub(super) async fn run(
     should_apply: bool,
     arguments: ApplyArguments,
@@ -51,11 +53,13 @@ pub(super) async fn run(
         }
         return Ok(ExitCode::Done);
     }
-    // A change that cannot be made must not leave a second source of pages behind.
+
+    // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
     prepare_change(parse()?, &arguments, output).await?;
     add_watcher(&team)?;
     output.human_line("waiting for the watcher to read the engine")?;
     await_watcher(&team).await?;
+    // The wait can take minutes, so the change is prepared again with a new session.
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
     if text != before {
@@ -68,6 +72,7 @@ pub(super) async fn run(
     Ok(code)
 }
 
+/// Waits until the team's watcher has read every engine.
 async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
     for attempt in 0..MAX_ATTEMPTS {
@@ -75,6 +80,7 @@ async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
             Some(Ok(status)) if status.engines.iter().all(|engine| engine.read_at_ms.is_some()) => {
                 return Ok(());
             }
+            // The watcher should be running by now, so waiting longer would not help.
             Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
             Some(_) | None => tokio::time::sleep(Duration::from_secs(1)).await,
         }

@@ -22,6 +22,7 @@ pub(super) struct ZonesArgs {
     until: Option<Date>,
 }
 
+/// Writes the offsets from now until `--until` into the policy file.
 pub(super) fn run(
     ZonesArgs { file: path, until }: &ZonesArgs,
     output: CliOutput,
@@ -36,6 +37,7 @@ pub(super) fn run(
     if until <= today || until > in_years(MAX_YEARS) {
         return Err(Failure::usage_error(anyhow!("--until must be in the next {MAX_YEARS} years")));
     }
+
     let end = TimeZone::UTC.to_timestamp(until.into()).map_err(Failure::usage_error)?;
     let before = text_file::read(path).context(file.clone()).map_err(Failure::config_error)?;
     let written = write_time_zones(
@@ -44,6 +46,7 @@ pub(super) fn run(
         UnixMillis::new(end.as_millisecond().cast_unsigned()),
     );
     let (text, zones) = written.map_err(Failure::config_error)?;
+    // The file is replaced only if the new text is valid.
     PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     rewrite_file(path, &text)?;
     if zones.is_empty() {

@@ -28,6 +28,8 @@ pub(super) struct ReplicaRanking {
 }
 
 impl ReplicaRanking {
+    /// Sorts the replicas by standing, lowest first, and adds the broken links from each replica's own
+    /// status.
     pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
         let disconnected_peers = |replica: ReplicaIndex| {
             let own = status.iter().find(|status| status.replica == replica.to_string())?;
@@ -193,6 +195,7 @@ impl fmt::Display for CaseReport<'_> {
             writeln!(f, "responses: {}", summary.format_responses(*respond))?;
         }
         if *quarantine_left_ms > Millis::ZERO {
+            // Round up to whole minutes.
             let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
             writeln!(
                 f,
@@ -202,6 +205,8 @@ impl fmt::Display for CaseReport<'_> {
             )?;
         }
         write_next_steps(f, summary)?;
+
+        // The table has a row for each counter, with the merged value and then each observer's own.
         let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
         let heading: Vec<&str> =
             ["COUNTER", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();

@@ -170,6 +170,7 @@ impl ActuatorArguments {
     /// Builds the actuator. An unreachable engine is retried later, but an engine that rejects the agent
     /// causes an immediate error.
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
+        // The pool keeps a file in the state directory, and starts before the agent creates that directory.
         if self.kind == Some(ActuatorKind::WorkerPool) {
             fs::create_dir_all(state_dir)
                 .with_context(|| format!("cannot use {}", state_dir.display()))
@@ -190,7 +191,8 @@ impl ActuatorArguments {
     ) -> Result<AnyActuator, Failure> {
         self.pool.otlp = None;
         if self.uses_keda() {
-            return Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, true)));
+            let is_read_only = true;
+            return Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, is_read_only)));
         }
         self.build(target, state_dir)
     }
@@ -199,6 +201,8 @@ impl ActuatorArguments {
         self.kind == Some(ActuatorKind::Keda)
     }
 
+    /// Builds the actuator that `--actuator` selects. The parser requires each kind's main flag, so the empty
+    /// defaults below are never used.
     fn build(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
         let client = || HttpClient::with_ca(ca.as_deref()).map_err(Failure::config_error);
@@ -236,7 +240,10 @@ impl ActuatorArguments {
                 let cluster = cluster.map_err(Failure::config_error)?;
                 Ok(AnyActuator::Kubernetes(cluster.actuator(kubernetes.expect("the parser requires it"))))
             }
-            ActuatorKind::Keda => Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, false))),
+            ActuatorKind::Keda => {
+                let is_read_only = false;
+                Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, is_read_only)))
+            }
             ActuatorKind::WorkerPool => self.pool.start(target, state_dir).map(AnyActuator::WorkerPool),
         }
     }

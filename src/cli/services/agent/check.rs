@@ -39,6 +39,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     let file = file.map_err(Failure::config_error)?.unwrap_or_default();
     let settings = arguments.resolve_settings(&file)?;
     let mut results = Vec::new();
+    // Either the flags configure one target, or the file configures all of them.
     if let Some(target) = arguments.target {
         let actuator = arguments.actuator.build_for_check(&target, &settings.state_folder)?;
         if let AnyActuator::Airflow(airflow) = &actuator {
@@ -61,7 +62,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             let (subject, objects) = match lister.engine() {
                 EngineKind::Prefect => ("Prefect's work pools", ObjectKind::PrefectWorkPool),
                 EngineKind::Dagster => ("Dagster's pools", ObjectKind::DagsterPool),
-                // Their actuators check this.
+                // The actuators of these engines check their own permissions.
                 EngineKind::Airflow | EngineKind::Kubernetes => continue,
             };
             results.push(permission_result(subject, &lister.client().check_permission(objects, None).await));
@@ -69,11 +70,12 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         if targets.has_own_requests() {
             results.push(untried_requests());
         }
-        // An Airflow is checked once for each kind of target.
+        // An Airflow was checked once for each kind of target, so remove the repeated results.
         results.sort_by(|one, other| one.subject.cmp(&other.subject));
         results.dedup();
         results.extend(check_agent(&settings, &CheckScope::Fleet, targets).await);
     }
+
     results.sort_by_key(|result| result.check);
     results.iter().try_for_each(|result| output.record(result))?;
     summarize(&results).iter().try_for_each(|line| output.human_line(line))?;
@@ -87,6 +89,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     }
 }
 
+/// Checks Airflow's version and the login's permission. If the first request fails, the second is skipped.
 async fn check_airflow(airflow: &AirflowActuator) -> Vec<CheckResult> {
     let next = "check Airflow's URL and version, and the agent's login";
     let failed = |detail| CheckResult::failed(CheckKind::Engine, "Airflow", detail, next);
@@ -105,11 +108,13 @@ fn untried_requests() -> CheckResult {
     permission_result("commands and HTTP requests", &Permission::Unknown("they have no dry run".to_owned()))
 }
 
+/// Converts the login's permission into a check result.
 fn permission_result(subject: &str, permission: &Permission) -> CheckResult {
     let failed = CheckResult::failed(CheckKind::Engine, subject, permission, Permission::ADVICE);
     match permission {
         Permission::Granted => CheckResult { outcome: CheckOutcome::Ok, next: None, ..failed },
         Permission::Unknown(_) => CheckResult { outcome: CheckOutcome::Skipped, next: None, ..failed },
+        // The engine may still grant the permission for single objects, so this is only a warning.
         Permission::DeniedForAll => CheckResult { outcome: CheckOutcome::Warning, ..failed },
         Permission::Denied => failed,
     }
@@ -119,6 +124,7 @@ fn permission_result(subject: &str, permission: &Permission) -> CheckResult {
 fn summarize(results: &[CheckResult]) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<&CheckResult>> = BTreeMap::new();
     for result in results {
+        // Problems are grouped by their next step. Other results have none, and are grouped by their detail.
         let key = (result.check, result.outcome, result.next.as_ref().unwrap_or(&result.detail));
         groups.entry(key).or_default().push(result);
     }
@@ -128,6 +134,8 @@ fn summarize(results: &[CheckResult]) -> Vec<String> {
         let verdict = format!("{outcome:?}").to_lowercase();
         let line = |subject: &str, detail: &str| format!("{verdict:<8} {kind:<8} {subject}: {detail}");
         let noun = if check == CheckKind::Replica { "replica" } else { "target" };
+        // Passed checks are only counted, except those of engines, whose subjects are not replicas or
+        // targets.
         if outcome < CheckOutcome::Warning && group.len() > 1 && check != CheckKind::Engine {
             lines.push(line(&format_count(group.len(), noun), text));
             continue;

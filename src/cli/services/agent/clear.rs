@@ -52,12 +52,12 @@ pub(super) struct AgentClearArgs {
 pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let AgentClearArgs { root, target, state_dir, contradiction } = arguments;
     let root = read_root(root)?;
-    let check = |kept: Option<&Equivocation>| {
-        let found = match kept.map(Equivocation::digest) {
-            Some(kept) if kept == *contradiction => return Ok(()),
-            Some(kept) => format!(
+    let require_same_contradiction = |recorded: Option<&Equivocation>| {
+        let found = match recorded.map(Equivocation::digest) {
+            Some(recorded) if recorded == *contradiction => return Ok(()),
+            Some(recorded) => format!(
                 "it stopped because of a different contradiction (pair of conflicting signed documents), \
-                 {kept}"
+                 {recorded}"
             ),
             None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
@@ -66,14 +66,16 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
             state_dir.display()
         )))
     };
+    // A single-target agent stores the contradiction in its state file, and one with `--config` in its
+    // directory.
     if let Some(target) = target {
         let (file, mut state) = StateFile::open(state_dir, &root, target).map_err(state_failure)?;
-        check(state.equivocation())?;
+        require_same_contradiction(state.equivocation())?;
         state.clear_equivocation(*contradiction);
         file.save(&state).map_err(state_failure)?;
     } else {
         let directory = AgentStateDir::open(state_dir, &root).map_err(state_failure)?;
-        check(directory.read_equivocation_proof().map_err(state_failure)?.as_ref())?;
+        require_same_contradiction(directory.read_equivocation_proof().map_err(state_failure)?.as_ref())?;
         directory.clear_equivocation_proof().map_err(state_failure)?;
     }
     output

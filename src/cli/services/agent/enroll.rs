@@ -81,6 +81,8 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         unbind: what.unbind.or(replaces),
     };
     let mut session = operator.open_session(output).await?;
+
+    // A single name without `*` needs no lookup. Anything else is matched against the cluster's targets.
     let requests = if let [pattern] = &targets[..]
         && let Some(target) = pattern.literal_target()
     {
@@ -91,16 +93,18 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
             replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
         let in_force = served_genesis(&replicas.await_policies(|_| true).await?)?;
         if !in_force.patterns().is_empty() {
-            // A member has the keys of its pattern.
+            // Keys are bound to a pattern as a whole, so each pattern's stand-in ID replaces its members.
             bound.retain(|target, _| in_force.target(target).is_some());
             let patterns = replicas.fetch_patterns().await?.into_iter();
             bound.extend(patterns.map(|pattern| (stand_in_for(&pattern.names.target), pattern.agents)));
         }
         keys.into_requests(&targets, bound, in_force.rules).map_err(Failure::refusal_error)?
     };
+
     if requests.is_empty() {
         output.human_line("nothing to do: these targets already have the requested keys")?;
     }
+    // Binding a key without removing one may leave a target with two agents.
     let adds_key = keys.unbind.is_none() && !requests.is_empty();
     for request in requests {
         submit_and_report(&session, request, output).await?;
@@ -119,18 +123,18 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
 
 /// Returns a warning if two agents for these targets would repeat or undo each other's work.
 fn second_agent_warning(genesis: &Genesis, targets: &[TargetPattern]) -> Option<String> {
-    let listed = genesis
+    let listed_actions = genesis
         .policies
         .iter()
         .filter_map(|policy| policy.action.as_ref())
         .map(|action| (action.target.clone(), action));
-    let of_patterns = genesis.patterns().iter().flat_map(|pattern| {
+    let pattern_actions = genesis.patterns().iter().flat_map(|pattern| {
         genesis
             .templates_for(pattern)
             .filter_map(move |template| Some((pattern.stand_in_id(), template.action.as_ref()?)))
     });
-    let affected: BTreeSet<TargetId> = listed
-        .chain(of_patterns)
+    let affected: BTreeSet<TargetId> = listed_actions
+        .chain(pattern_actions)
         .filter(|(_, action)| action.change == ActionKind::Notify || action.on_stale == OnStale::Rollback)
         .map(|(target, _)| target)
         .filter(|target| targets.iter().any(|pattern| pattern.matches(target)))
@@ -159,8 +163,8 @@ impl AgentKeyChange {
         }
     }
 
-    /// Builds the operator requests that bind or unbind the agent key, for the matching targets that need the
-    /// change. Under rules version 1, each target needs a separate request.
+    /// Builds the requests that bind or unbind the agent key, for the matching targets that need the change.
+    /// `bound` has each target's current keys. Under rules version 1, each target needs a separate request.
     fn into_requests(
         self,
         patterns: &[TargetPattern],
@@ -170,48 +174,55 @@ impl AgentKeyChange {
         if let Some(pattern) =
             patterns.iter().find(|pattern| !bound.keys().any(|target| pattern.matches(target)))
         {
-            let signed =
+            // The name may match only some members of a pattern, whose keys cannot be changed separately.
+            let signed_patterns =
                 Vec::from_iter(bound.keys().filter(|name| is_stand_in(name)).map(display_name)).join(", ");
             anyhow::ensure!(
-                signed.is_empty(),
-                "{pattern} matches no listed target, and none of the patterns {signed} as a whole"
+                signed_patterns.is_empty(),
+                "{pattern} matches no listed target, and none of the patterns {signed_patterns} as a whole"
             );
             anyhow::bail!("none of the cluster's {} targets matches {pattern}", bound.len());
         }
+
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
         let Self { bind, unbind } = self;
-        let new = bind.map(|key| Digest::of(key.as_bytes()));
-        anyhow::ensure!(new != unbind, "a key cannot replace itself: the old and the new key are the same");
+        let new_keyid = bind.map(|key| Digest::of(key.as_bytes()));
+        anyhow::ensure!(
+            new_keyid != unbind,
+            "a key cannot replace itself: the old and the new key are the same"
+        );
         // A mistyped identifier must not look as if a stolen key had been unbound.
         if let Some(keyid) = unbind
             && !bound.values().flatten().any(|key| *key == keyid)
         {
             anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");
         }
-        let mut single = BTreeMap::new();
+
+        let mut per_target = BTreeMap::new();
         for (target, keys) in bound {
             let is_bound = |key: Option<KeyId>| key.is_some_and(|key| keys.contains(&key));
             // Leave out the part of the change that this target already has.
             let remaining = Self {
-                bind: if is_bound(new) { None } else { bind },
+                bind: if is_bound(new_keyid) { None } else { bind },
                 unbind: if is_bound(unbind) { unbind } else { None },
             };
-            let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
+            let removes_only_key = bind.is_none() && is_bound(unbind) && keys.len() == 1;
             anyhow::ensure!(
-                !is_last,
+                !removes_only_key,
                 "cannot unbind the only agent key of {}; bind another key first, or replace this one",
                 display_name(&target)
             );
             if let Some(request) = remaining.into_request(target.clone()) {
-                single.insert(target, request);
+                per_target.insert(target, request);
             }
         }
+
         if !rules.changes_agents_in_bulk() {
-            return Ok(single.into_values().collect());
+            return Ok(per_target.into_values().collect());
         }
-        let targets: Vec<TargetId> = single.into_keys().collect();
-        let request = |some: &[TargetId]| OperatorAction::ChangeAgents {
-            targets: some.iter().cloned().collect(),
+        let targets: Vec<TargetId> = per_target.into_keys().collect();
+        let request = |chunk: &[TargetId]| OperatorAction::ChangeAgents {
+            targets: chunk.iter().cloned().collect(),
             bind,
             unbind,
         };
@@ -219,8 +230,9 @@ impl AgentKeyChange {
     }
 }
 
+/// Reads a public key that is given as an OpenSSH line, as hexadecimal digits, or as a file name.
 fn load_public_key(text: &str) -> Result<Digest, Failure> {
-    // A file name can look like base64, but not like these forms.
+    // A file name can look like bare base64, so only these two unambiguous forms are read as keys.
     if text.contains(' ') && text.contains("ssh-") && !Path::new(text).exists() {
         return parse_raw_public_key(text).map_err(|why| Failure::usage_error(anyhow::anyhow!(why)));
     }

@@ -150,7 +150,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::config_error)?.unwrap_or_default();
     let settings = arguments.resolve_settings(&file)?;
-    let served = arguments.listen(&file, &settings).await?;
+    let server = arguments.listen(&file, &settings).await?;
     let telemetry = telemetry::init(&TelemetryConfig {
         otlp_traces: arguments.otlp_traces.or_else(|| file.otlp_traces.clone()),
         service_instance: match &arguments.target {
@@ -161,14 +161,16 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     })
     .map_err(Failure::usage_error)?;
 
-    let follows_cluster = arguments.stale_after.is_none() && file.stale_after.is_none();
+    let uses_cluster_stale_after = arguments.stale_after.is_none() && file.stale_after.is_none();
     let trace = AgentTrace::new(settings.root.committee().cluster(), telemetry.tracer());
-    let ended = if let Some(target) = arguments.target {
+    // Either the flags configure one target, or the file configures all of them.
+    let result = if let Some(target) = arguments.target {
         let actuator = arguments.actuator.start(&target, &settings.state_folder).await?;
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        // Without `--shard`, 0 is only a starting value, which `find_shard` corrects.
         let settings = single_target_settings(settings, target, Shard::new(arguments.shard.unwrap_or(0)));
         let mut agent = Agent::open(settings, actuator, sender).map_err(agent_failure)?;
-        if follows_cluster {
+        if uses_cluster_stale_after {
             agent.use_cluster_stale_after();
         }
         if arguments.simulated {
@@ -179,7 +181,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         }
         run_with_status_server(
             agent.status_handle(),
-            served,
+            server,
             Box::pin(agent.run(wait_for_shutdown_request())),
             print_agent_events(events, output, trace),
         )
@@ -192,7 +194,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         }
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut agent = FleetAgent::open(settings, sender).map_err(agent_failure)?;
-        if follows_cluster {
+        if uses_cluster_stale_after {
             agent.use_cluster_stale_after();
         }
         if arguments.simulated {
@@ -200,14 +202,14 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         }
         run_with_status_server(
             agent.status_handle(),
-            served,
+            server,
             Box::pin(agent.run(targets, wait_for_shutdown_request())),
             print_agent_events(events, output, trace),
         )
         .await
     };
     telemetry.shutdown().await;
-    ended
+    result
 }
 
 /// The agent's HTTP listener, and the routes that it serves in addition to the status.
@@ -218,6 +220,8 @@ struct StatusServer {
 }
 
 impl AgentRunArgs {
+    /// Opens the agent's HTTP port. Returns `None` if no address is configured, which only KEDA does not
+    /// allow.
     async fn listen(
         &self,
         file: &AgentFile,
@@ -238,16 +242,17 @@ impl AgentRunArgs {
 
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
     pub(super) fn resolve_settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
-        let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
+        let required_path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
             let missing =
                 || Failure::config_error(anyhow::anyhow!("give {names} in the agent's config file"));
             flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
         };
-        let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
+        let root = read_root(&required_path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
         let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
         let reach = self.reach.clone().with_defaults(file.ca_file.clone(), file.token_file.clone());
-        let key = read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
+        let key = read_secret_key(&required_path(&self.key, &file.key_file, "--key, or `key_file`")?)
             .map_err(Failure::refusal_error)?;
+        // Without configured addresses, the agent uses those in the root, and authenticates with its key.
         let replicas = if addresses.is_empty() {
             let client =
                 HttpClient::with_key(&reach.settings(), key.clone(), None).map_err(Failure::config_error)?;
@@ -266,7 +271,7 @@ impl AgentRunArgs {
             root,
             stale_after: duration(self.stale_after, file.stale_after),
             clock_tolerance: duration(self.clock_tolerance, file.clock_tolerance),
-            state_folder: path(&self.state_dir, &file.state_dir, "--state-dir, or `state_dir`")?,
+            state_folder: required_path(&self.state_dir, &file.state_dir, "--state-dir, or `state_dir`")?,
             envelopes_folder: self.envelopes.clone().or_else(|| file.envelopes_dir.clone()),
         })
     }
@@ -296,8 +301,8 @@ fn single_target_settings(settings: FleetSettings, target: TargetId, shard: Shar
 async fn run_with_status_server(
     status: AgentStatusHandle,
     served: Option<StatusServer>,
-    running: impl Future<Output = Result<(), AgentError>>,
-    showing: impl Future<Output = Result<(), Failure>>,
+    agent: impl Future<Output = Result<(), AgentError>>,
+    printer: impl Future<Output = Result<(), Failure>>,
 ) -> Result<ExitCode, Failure> {
     let (stop, stopped) = watch::channel(false);
     let server = served.map(|StatusServer { api, socket, routes }| {
@@ -307,13 +312,14 @@ async fn run_with_status_server(
     notify_ready();
     // The event stream closes when the agent stops. If events can no longer be written, the agent detects the
     // closed channel and stops.
-    let (ended, shown) = tokio::join!(running, showing);
+    let (agent_result, print_result) = tokio::join!(agent, printer);
     stop.send_replace(true);
     if let Some(server) = server {
         server.await.map_err(Failure::operation_error)?;
     }
-    shown?;
-    ended.map(|()| ExitCode::Done).map_err(agent_failure)
+    // An output error comes first, because it is the reason why the agent stopped.
+    print_result?;
+    agent_result.map(|()| ExitCode::Done).map_err(agent_failure)
 }
 
 fn agent_failure(error: AgentError) -> Failure {
@@ -325,6 +331,7 @@ fn agent_failure(error: AgentError) -> Failure {
         ),
         AgentError::State(error) => state_failure(error),
         AgentError::Envelopes { .. } => Failure::operation_error(error),
+        // The event channel closes only when the events can no longer be printed.
         AgentError::Unheard => Failure::OutputClosed,
     }
 }

@@ -18,46 +18,53 @@ use quorate_types::TargetId;
 /// How long events about targets that became idle are batched before they are printed as one line.
 const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Prints and traces each event until the agent stops. In human-readable output, idle events are batched.
 pub(super) async fn print_agent_events(
     mut events: mpsc::Receiver<impl Into<TargetEvent>>,
     output: CliOutput,
     trace: AgentTrace,
 ) -> Result<(), Failure> {
     let mut traces: BTreeMap<Option<TargetId>, AgentTrace> = BTreeMap::new();
-    let mut idle: BTreeMap<TargetId, String> = BTreeMap::new();
-    let mut gathered = tokio::time::interval(IDLE_BATCH_INTERVAL);
+    let mut idle_batch: BTreeMap<TargetId, String> = BTreeMap::new();
+    let mut batch_timer = tokio::time::interval(IDLE_BATCH_INTERVAL);
     loop {
         let reported: TargetEvent = tokio::select! {
             reported = events.recv() => match reported {
                 Some(reported) => reported.into(),
-                None => return print_idle_targets(&mut idle, output),
+                None => return print_idle_targets(&mut idle_batch, output),
             },
-            _ = gathered.tick(), if !idle.is_empty() => {
-                print_idle_targets(&mut idle, output)?;
+            _ = batch_timer.tick(), if !idle_batch.is_empty() => {
+                print_idle_targets(&mut idle_batch, output)?;
                 continue;
             }
         };
-        let mut own = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
-        own.record_event(&reported, wall_clock());
-        if own.has_active_plan() {
-            traces.insert(reported.target.clone(), own);
+
+        // A target keeps its own trace only while it has a plan in progress.
+        let mut target_trace = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
+        target_trace.record_event(&reported, wall_clock());
+        if target_trace.has_active_plan() {
+            traces.insert(reported.target.clone(), target_trace);
         }
+
         if output.format() == OutputFormat::Human
             && let Some(target) = &reported.target
         {
-            if idle.is_empty() {
-                gathered.reset();
+            // The interval starts with the first event of a batch.
+            if idle_batch.is_empty() {
+                batch_timer.reset();
             }
             if let AgentEvent::Idle { why } = reported.event {
-                idle.insert(target.clone(), why);
+                idle_batch.insert(target.clone(), why);
                 continue;
             }
-            idle.remove(target);
+            // This newer event makes the target's batched idle line obsolete.
+            idle_batch.remove(target);
         }
         output.timestamped_event(&reported)?;
     }
 }
 
+/// Empties the batch, and prints one line for each reason, with the first target and a count of the others.
 fn print_idle_targets(idle: &mut BTreeMap<TargetId, String>, output: CliOutput) -> Result<(), Failure> {
     let mut by_reason: BTreeMap<String, (TargetId, usize)> = BTreeMap::new();
     for (target, why) in std::mem::take(idle) {

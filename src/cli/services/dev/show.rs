@@ -62,7 +62,7 @@ impl DevEventPrinter {
                 let event = serde_json::to_value(info).unwrap_or_default();
                 self.output.record(&ProcessEventRecord {
                     process: "dev",
-                    event: with_process_name(event, "cluster_ready"),
+                    event: with_event_name(event, "cluster_ready"),
                 })
             }
             (OutputFormat::Jsonl, DevClusterUpdate::Event { name, json }) => {
@@ -73,6 +73,8 @@ impl DevEventPrinter {
         }
     }
 
+    /// Prints one output line of the process `name` for people. It may be an agent's event, a replica's, or
+    /// text.
     fn show_event(&mut self, name: &str, json: &str) -> Result<(), OutputError> {
         if let Ok(event) = serde_json::from_str::<AgentEvent>(json) {
             // Events of the multi-target agent name a target. Print only the first of consecutive idle events
@@ -111,13 +113,15 @@ impl DevEventPrinter {
     /// duplicate from another replica.
     fn format_event_line(&mut self, event: &ReplicaEvent) -> Option<String> {
         let line = event.to_string();
-        let once = match event {
+        let dedup_key = match event {
+            // These are shown for every replica.
             ReplicaEvent::PlanDerived { .. }
             | ReplicaEvent::Ready { .. }
             | ReplicaEvent::Installed { .. }
             | ReplicaEvent::Alarm { .. } => return Some(line),
             // Standing updates repeat in every window while a fault pattern persists.
             ReplicaEvent::Conduct { fact: ConductFact::Standing { .. }, .. } => return None,
+            // All replicas report these in the same words, so each is shown once, without the replica's name.
             ReplicaEvent::WindowFinal { .. }
             | ReplicaEvent::Found { .. }
             | ReplicaEvent::ReceiptLogged { .. }
@@ -132,10 +136,11 @@ impl DevEventPrinter {
                 let (_replica, rest) = line.split_once(' ')?;
                 return self.is_first_occurrence(rest).then(|| rest.to_owned());
             }
+            // Only the first line of each cycle is shown.
             ReplicaEvent::PlanCertified { cycle, .. } => format!("certified {cycle}"),
             ReplicaEvent::PlanLogged { cycle, .. } => format!("logged {cycle}"),
         };
-        self.is_first_occurrence(&once).then_some(line)
+        self.is_first_occurrence(&dedup_key).then_some(line)
     }
 
     fn is_first_occurrence(&mut self, what: &str) -> bool {
@@ -166,6 +171,7 @@ fn ready_text(info: &ReadyInfo) -> String {
         Some(last) if last != first => format!("{first} to {last}"),
         Some(_) | None => first.to_owned(),
     };
+    // Other commands find the default addresses by themselves.
     let export = if info.replicas == DEV_REPLICA_URLS {
         String::new()
     } else {
@@ -185,7 +191,7 @@ Ctrl-C shuts down gracefully (twice: immediately); the same command resumes",
     )
 }
 
-fn with_process_name(mut event: Value, name: &str) -> Value {
+fn with_event_name(mut event: Value, name: &str) -> Value {
     if let Some(fields) = event.as_object_mut() {
         fields.insert("event".to_owned(), Value::String(name.to_owned()));
     }

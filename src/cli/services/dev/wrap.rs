@@ -14,23 +14,24 @@ fn wrap_line(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();
     }
-    let mut lines = String::new();
+    let mut wrapped = String::new();
     let mut current = String::new();
     let mut length = 0;
     // Leading and repeated spaces are preserved, so that table columns stay aligned.
     for word in line.split_inclusive(' ') {
-        let longer = length + word.trim_end().chars().count();
-        if longer > width && !current.trim().is_empty() {
-            lines.push_str(current.trim_end());
-            lines.push('\n');
+        let length_with_word = length + word.trim_end().chars().count();
+        // A word that is too long for any line stays where it is, instead of leaving an empty line.
+        if length_with_word > width && !current.trim().is_empty() {
+            wrapped.push_str(current.trim_end());
+            wrapped.push('\n');
             current = INDENT.to_owned();
             length = INDENT.len();
         }
         current.push_str(word);
         length += word.chars().count();
     }
-    lines.push_str(current.trim_end());
-    lines
+    wrapped.push_str(current.trim_end());
+    wrapped
 }
 
 #[cfg(test)]

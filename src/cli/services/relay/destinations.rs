@@ -35,6 +35,8 @@ impl Destinations {
         Ok(Self { client: reach.client(&addresses)?, replicas, follower: None })
     }
 
+    /// Uses the replicas of the newest known root, and authenticates with the relay's key. Later roots are
+    /// saved in the `queue` directory.
     pub(super) fn from_root(root: &Path, key: &Path, queue: &Path) -> Result<Self, Failure> {
         let pinned = read_root(root)?;
         if !has_api_addresses(&pinned) {
@@ -55,6 +57,7 @@ impl Destinations {
         let mut was_refused = false;
         loop {
             let followed = follower.follow().await;
+            // Log a refusal only when it starts, not at every poll.
             if let Err(why) = &followed
                 && !was_refused
             {

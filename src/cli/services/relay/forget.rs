@@ -58,6 +58,7 @@ pub(super) async fn run(
     Ok(ExitCode::Done)
 }
 
+/// Posts the request to one replica. Any response that does not parse is an error, whose start is quoted.
 async fn send_forget_request(
     replica: &RelayDestination,
     body: Vec<u8>,

@@ -101,6 +101,8 @@ fn parse_pair(text: &str) -> anyhow::Result<(String, String)> {
         .context("expected NAME_IN_THE_POLICY=NAME_IN_PROMETHEUS")
 }
 
+/// Replays recorded metrics through the policy file at `path`, or else the team's, and prints the result. A
+/// baseline is replayed beside it with `--compare-with` or `--history`.
 pub(super) async fn run(
     path: Option<&Path>,
     flags: &MetricsReplayFlags,
@@ -108,31 +110,36 @@ pub(super) async fn run(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let team = find_team(path)?;
-    let own = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
-    let path = path.unwrap_or(&own);
+    let team_policy = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
+    let path = path.unwrap_or(&team_policy);
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
-    let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
-    let other_file = other.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
-    let compares_with_cluster = flags.compare_with.is_some() && other.is_none();
+
+    // The baseline is another file, or else the policies in force if they were fetched.
+    let baseline_path = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
+    let baseline_file = baseline_path.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
+    let compares_with_cluster = flags.compare_with.is_some() && baseline_path.is_none();
     let in_force = if flags.history || compares_with_cluster {
         Some(fetch_policies_in_force(flags, output).await?)
     } else {
         None
     };
-    let baseline = other_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
+    let baseline = baseline_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
     let baseline = baseline.or_else(|| in_force.clone());
     let mut file = build_genesis(&file, in_force.as_ref())?;
     let mut names = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
+    // Without the cluster's history, a team's targets come from its engine. Its metrics get their usual
+    // Prometheus names, unless `--map` sets one.
     if let Some(team) = &team
         && !flags.history
     {
         file = list_members(team, &file).await?;
         let is_mapped = |metric: &str| {
-            flags.map.iter().any(|(own, _)| metric == own || metric.ends_with(&format!(":{own}")))
+            flags.map.iter().any(|(name, _)| metric == name || metric.ends_with(&format!(":{name}")))
         };
         names.metrics.extend(prometheus_names(&file).into_iter().filter(|(metric, _)| !is_mapped(metric)));
     }
+
     let requested_start = requested.start;
     let mut replays = Replays::new(file, baseline, requested, |line| print_error(format_args!("... {line}")));
     replays.charts = report_path.map(|_| BacktestCharts::new(&replays.file));
@@ -142,19 +149,23 @@ pub(super) async fn run(
             "a policy with `for_each` needs targets that match it; see `quorate targets discover`",
         ));
     }
+
     let input = if let Some(url) = &flags.prometheus {
         match open_prometheus(url, flags, team.as_ref())?.replay(&names, &mut replays).await {
+            // These policies read only the watcher's gauges, which a new team has not recorded yet.
             Err(error @ PrometheusError::NoSamples { .. }) if replays.file.policies.iter().all(is_remedy) => {
                 output.warn(error)?;
                 output.human_line(NO_GAUGES)?;
                 return Ok(ExitCode::Done);
             }
-            other => other.map_err(prometheus_failure)?,
+            result => result.map_err(prometheus_failure)?,
         }
     } else {
         let in_force = in_force.expect("without --prometheus, the parser requires --history");
         replay_history(flags, &in_force, &mut replays).await?
     };
+
+    // The replay starts at the first sample. Warn if that is much later than the user asked for.
     let start = replays.period().start;
     if flags.since.is_some() && start.since(requested_start) > replays.file.parameters.longest_hold {
         let start = format_date(start);
@@ -165,7 +176,8 @@ pub(super) async fn run(
     if let Some((report_path, charts)) = report_path.zip(replays.charts.as_ref()) {
         report::write_charts(report_path, path, charts, &report::html_summary(&replays, &outcomes[0]))?;
     }
-    let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
+    let baseline =
+        baseline_path.map_or("the policies in force".to_owned(), |path| path.display().to_string());
     report::print(&replays, outcomes, &input, &baseline, flags.limit, output)?;
     if team.is_some() {
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")?;
@@ -201,6 +213,8 @@ fn with_running_members(mut genesis: Genesis) -> Genesis {
     genesis
 }
 
+/// Creates the reader for the server at `url`. A watcher's file, if there is one, provides its queries and
+/// the default CA and headers.
 fn open_prometheus(
     url: &str,
     flags: &MetricsReplayFlags,
@@ -210,10 +224,12 @@ fn open_prometheus(
     let file =
         path.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?.unwrap_or_default();
     // The watcher's login goes only to the watcher's server.
-    let same =
-        file.prometheus.as_ref().filter(|own| own.url.trim_end_matches('/') == url.trim_end_matches('/'));
-    let ca = flags.prometheus_ca.as_deref().or_else(|| same?.ca_file.as_deref());
-    let headers = flags.prometheus_headers.as_deref().or_else(|| same?.header_file.as_deref());
+    let same_server = file
+        .prometheus
+        .as_ref()
+        .filter(|settings| settings.url.trim_end_matches('/') == url.trim_end_matches('/'));
+    let ca = flags.prometheus_ca.as_deref().or_else(|| same_server?.ca_file.as_deref());
+    let headers = flags.prometheus_headers.as_deref().or_else(|| same_server?.header_file.as_deref());
     let client = PrometheusClient::new(url, ca, headers).map_err(|error| match error {
         SetupError::UrlHasExtras => {
             Failure::usage_error(error).with_hint("put `Authorization: Basic ...` into --prometheus-headers")
@@ -222,8 +238,11 @@ fn open_prometheus(
         SetupError::File(_) => Failure::config_error(error),
     })?;
     let source = file.source_or_default();
-    let watcher =
-        file.prometheus.map(|own| WatcherQueries { source, interval: own.interval, queries: own.queries });
+    let watcher = file.prometheus.map(|settings| WatcherQueries {
+        source,
+        interval: settings.interval,
+        queries: settings.queries,
+    });
     Ok(PrometheusReader::new(client, watcher))
 }
 
@@ -253,7 +272,8 @@ async fn replay_history(
 ) -> Result<String, Failure> {
     let connection = flags.replicas.to_access().connect().await?;
     let replicas = connection.urls.iter().map(|url| ReplicaClient::new(connection.client.clone(), url));
-    history::replay(replicas, in_force, flags.until.is_none(), replays).await.map_err(history_failure)
+    let is_open_ended = flags.until.is_none();
+    history::replay(replicas, in_force, is_open_ended, replays).await.map_err(history_failure)
 }
 
 fn history_failure(error: HistoryError) -> Failure {
@@ -272,6 +292,8 @@ fn history_failure(error: HistoryError) -> Failure {
     }
 }
 
+/// Returns the period to replay, which never extends into the future. It also prints how the typed times were
+/// understood.
 fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Range<UnixMillis>, Failure> {
     for (word, time) in [("since", &flags.since), ("until", &flags.until)] {
         if let Some(time) = time {
@@ -307,9 +329,10 @@ pub(super) fn complete_genesis(file: &PolicyFile, rules: Rules) -> Result<Genesi
 fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesis, Failure> {
     let mut genesis = complete_genesis(file, in_force.map_or(Rules::NEWEST, |in_force| in_force.rules))?;
     if let Some(in_force) = in_force {
-        let known = Genesis { parameters: in_force.parameters, ..genesis };
+        let defaults = Genesis { parameters: in_force.parameters, ..genesis };
+        // A file does not list its patterns' members, so they come from the policies in force.
         genesis = preview_members(
-            &file.genesis_with_defaults_from(&known).map_err(Failure::config_error)?,
+            &file.genesis_with_defaults_from(&defaults).map_err(Failure::config_error)?,
             in_force,
         );
     }

@@ -46,10 +46,14 @@ pub(super) fn print(
     for coverage in &replays.coverage.by_selector(&replays.file) {
         output.record(&CoverageRecord { coverage })?;
     }
+
     let mut warnings = replays.coverage_warnings();
     warnings.extend(replays.warnings.iter().cloned());
     warnings.extend(file.refused.map(|why| format!("a replica would refuse some samples: {why}")));
     warnings.iter().try_for_each(|warning| output.warn(warning))?;
+
+    // A plan's side shows whether the file, the baseline or both made it. Shifted means both, at different
+    // times.
     let planned = timeline.iter().filter(|(_, event)| matches!(event.kind, ReplayEventKind::Plan { .. }));
     let plans = |wanted| planned.clone().filter(|(side, _)| *side == wanted).count();
     output.event(&EndLine {
@@ -92,6 +96,7 @@ pub(super) fn write_charts(
     write_report(path, &format!("Backtest of {}", file_name(policy)), &charts.render(summary))
 }
 
+/// Prints the events. `limit` applies only to human-readable output.
 fn print_timeline(
     timeline: &[(Side, ReplayEvent)],
     is_compared: bool,
@@ -181,6 +186,7 @@ impl fmt::Display for TotalsLine<'_> {
                 Some(before) => write!(f, " (before: {before})")?,
             }
         }
+        // For a policy that never acted, show what prevented it.
         if let Some(totals) = self.file
             && totals.plans == 0
             && let Some(why) = &totals.last_held
