@@ -24,7 +24,7 @@ use quorate_types::UnixMillis;
 /// The number of positions on the time axis at which markers of one kind can be drawn without merging.
 const MARK_POSITIONS: u64 = 120;
 /// The number of marks up to which each also gets a vertical line across the plots.
-const MAX_RULES: usize = 24;
+const MAX_MARK_LINES: usize = 24;
 
 /// Panels that share a time axis.
 #[derive(Clone, Debug)]
@@ -120,9 +120,9 @@ impl Chart {
             }
         }
         // Many lines across the plots would hide the data.
-        let ruled_marks = if marks.len() <= MAX_RULES { &marks[..] } else { &[] };
+        let lined_marks = if marks.len() <= MAX_MARK_LINES { &marks[..] } else { &[] };
         let mark_lines = html! {
-            @for mark in ruled_marks {
+            @for mark in lined_marks {
                 line.rule x1=(axis.percent(mark.at)) x2=(axis.percent(mark.at)) y1="0" y2="100%" {}
             }
         };

@@ -229,7 +229,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
                 &mut self.delivered_periods(source).into_iter(),
             ),
         };
-        // The senders of no listed source determine the period of all unlisted sources.
+        // Unlisted sources get the period of the senders that carry no listed source.
         let is_known = |sender| carried.sources.values().any(|source| source.senders.contains(sender));
         let mut unlisted_periods =
             self.senders.iter().filter(|(sender, _)| !is_known(*sender)).map(|(_, period)| period);

@@ -52,7 +52,7 @@ fn acceptor(secret: &SecretKey, peers: PinnedKeys) -> Result<TlsAcceptor, rustls
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(peers))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(build_certified_key(secret))));
-    // Sessions are never resumed, so each connection proves its key anew.
+    // Sessions are never resumed, so each connection proves its key again.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(TlsAcceptor::from(Arc::new(config)))
@@ -78,7 +78,7 @@ pub fn client_config(secret: &SecretKey, peer: PublicKey) -> Result<ClientConfig
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(build_certified_key(
             secret,
         ))));
-    // Each connection proves its key anew, and the server's name is only a placeholder.
+    // Each connection proves its key again, and the server's name is only a placeholder.
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
     Ok(config)

@@ -71,7 +71,7 @@ impl ChainWalk<'_> {
         let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
         let (decision, _) = self.evaluation.decision(self.index);
         let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
-        // A suspension ends only with a stop that is followed by a resume.
+        // `quorate resume` alone does not end a suspension. The target must be stopped first.
         let stop_command =
             if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
         let needs_approval = action.controls.approvals.needed > 0;

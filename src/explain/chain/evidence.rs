@@ -57,7 +57,7 @@ impl ChainWalk<'_> {
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
             let indicator = &self.policy.indicator;
-            // A metric that has arrived and is not a level, such as a gauge, is a histogram.
+            // The mean of a metric that has arrived, and is not a level, is a histogram's mean.
             let is_histogram_mean =
                 || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
             let is_sparse = indicator.statistic.quantile().is_some() || is_histogram_mean();

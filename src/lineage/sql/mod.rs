@@ -83,7 +83,7 @@ impl TableEffect {
             (Unknown, _) | (_, Unknown) => (Unknown, RowSet::default()),
             (Delete | Replace, Append | Change) => (Replace, before.with_reinserted_rows(rows)),
             (Append, Delete) => (Replace, before.union(rows)),
-            // The kinds are ordered from the least to the most destructive.
+            // These kinds are ordered from the least to the most destructive.
             (Append | Change | Delete | Replace, _) => (earlier.max(how), before.union(rows)),
         });
     }

@@ -441,10 +441,10 @@ impl IngestEndpoint {
             return IngestResponse::Overloaded(form);
         }
         let oldest_sample = now.minus(UNREAD_SAMPLE_AGE);
-        // Mark the token's sources if it lists any. Otherwise rules 1 can only mark all sources, and later
-        // rules mark those that this client has sent before.
-        let token_names_sources = tenant.is_some() && !client.is_relay();
-        if token_names_sources || !self.monitor.rules().reports_name_missed_sources() {
+        // A direct client's token says which sources to mark. Without one, rules 1 mark all sources. Later
+        // rules mark those that the client has sent before, and none for a relay, which retries.
+        let is_direct_tenant = tenant.is_some() && !client.is_relay();
+        if is_direct_tenant || !self.monitor.rules().reports_name_missed_sources() {
             self.monitor.record_missed_samples(tenant, oldest_sample, now);
         } else {
             self.monitor.record_unread_request(client, tenant, LossCause::Overloaded, oldest_sample);

@@ -134,7 +134,7 @@ impl LocalDrill {
     /// Returns the faults that consensus must inject now. Database and relay outages are injected elsewhere.
     pub(crate) fn consensus_faults(&self, size: CommitteeSize) -> InjectedFaults {
         let none = InjectedFaults::default();
-        let to_duration = |to_duration: &Millis| Duration::from_millis(to_duration.as_millis());
+        let to_duration = |delay: &Millis| Duration::from_millis(delay.as_millis());
         match self.active_fault() {
             Some(DrillFault::StopLeader {}) => InjectedFaults { withholds_proposals: true, ..none },
             Some(DrillFault::DelayLinks { by_ms }) => {

@@ -61,7 +61,7 @@ impl RecentHistory {
             contents.complete_since = contents.complete_since.max(oldest.time_ms);
         }
 
-        // Only an operator's request can add or end a pending signature.
+        // Only an operator's request adds a pending signature, so ended ones are dropped at the next request.
         let pending =
             || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
         for change in &folded.changes {

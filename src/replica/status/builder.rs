@@ -371,7 +371,7 @@ impl ReplicaStatusBuilder {
             if let FoldChange::Found { finding, .. } = change {
                 let genesis = state.genesis();
                 let index = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
-                // The condition for shrinking a pool is the normal state, so it is not shown as a finding.
+                // A remedy shrinks a pool when there is no backlog. That is normal, and is not shown.
                 if !index.is_some_and(|index| only_shrinks(&genesis.policies[index])) {
                     self.add_finding(finding);
                 }
