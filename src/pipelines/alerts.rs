@@ -36,22 +36,25 @@ pub enum Notice {
 }
 
 impl Alerts {
-    /// Takes the newest verdict, and returns the notice to send.
+    /// Advances the phase with the newest verdict, and returns the notice to send, if any.
     pub fn update(&mut self, verdict: &Verdict, now: UnixMillis) -> Option<Notice> {
+        // Missing records must neither start a page nor end one.
         if verdict.status == Status::Unknown {
             return None;
         }
         let was_paging = self.is_paging();
-        let owed_at = self.page_for_owed_run(verdict);
-        if verdict.status == Status::Page || owed_at.is_some() {
-            self.phase = Phase::Paging { owed_at };
+        let progress_at_page = self.page_for_owed_run(verdict);
+        if verdict.status == Status::Page || progress_at_page.is_some() {
+            self.phase = Phase::Paging { owed_at: progress_at_page };
             return (!was_paging).then_some(Notice::Page);
         }
         if verdict.status != Status::Warning {
             self.phase = Phase::Well;
         } else if was_paging || self.phase == Phase::Notified {
+            // An earlier page or warning has already reported this problem.
             self.phase = Phase::Notified;
         } else if self.last_warning.is_some_and(|sent| now < sent.plus(DAY)) {
+            // At most one warning is sent in 24 hours.
             self.phase = Phase::HeldBack;
         } else {
             self.phase = Phase::Notified;
@@ -61,15 +64,18 @@ impl Alerts {
         was_paging.then_some(Notice::PageEnded)
     }
 
+    /// Returns `Some` while a run that is overdue or past its deadline keeps a page open. The value is the
+    /// pipeline's progress when that reason last applied, against which a later recovery is detected.
     fn page_for_owed_run(&self, verdict: &Verdict) -> Option<Progress> {
         let mut reasons = verdict.problems.iter().map(|problem| problem.reason);
         if reasons.any(|reason| matches!(reason, Reason::Overdue | Reason::PastDeadline)) {
             return Some(verdict.progress.clone());
         }
-        let Phase::Paging { owed_at: Some(then) } = &self.phase else { return None };
-        let has_progressed = verdict.progress.success > then.success || verdict.progress.repair > then.repair;
+        let Phase::Paging { owed_at: Some(at_page) } = &self.phase else { return None };
+        let has_progressed =
+            verdict.progress.success > at_page.success || verdict.progress.repair > at_page.repair;
         // Clearing a failed run restarts the clock, but the pipeline is not fixed until a run succeeds.
-        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then(|| then.clone())
+        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then(|| at_page.clone())
     }
 
     #[must_use]

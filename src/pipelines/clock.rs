@@ -20,14 +20,16 @@ impl Stopwatch {
         Self { stops, now }
     }
 
+    /// Returns the time from `start` until now, without the pauses and outages.
     pub(crate) fn since(&self, start: UnixMillis) -> Millis {
         let mut counted = Millis::ZERO;
-        let mut position = start;
+        // Add up the gaps between the stops. Stops can overlap, so this only ever moves forward.
+        let mut covered_until = start;
         for stop in &self.stops {
-            counted = counted.plus(stop.start.min(self.now).since(position));
-            position = position.max(stop.end.unwrap_or(self.now).max(stop.start));
+            counted = counted.plus(stop.start.min(self.now).since(covered_until));
+            covered_until = covered_until.max(stop.end.unwrap_or(self.now).max(stop.start));
         }
-        counted.plus(self.now.since(position))
+        counted.plus(self.now.since(covered_until))
     }
 
     /// Returns when `limit` will be reached since `start`, unless time stops again. It is `None` while time stands still.

@@ -6,10 +6,11 @@ use quorate_types::UnixMillis;
 /// The number of a pipeline's newest automatic runs among which failed ones count as gaps.
 const GAP_WINDOW: usize = 20;
 
-/// Counts the failures that each had the chance to benefit from a fix. Runs that fail together are one attempt.
+/// Counts the failed attempts since the last automatic success or repair (a manual success or a resume). A
+/// run is a new attempt only if it was due after the previous attempt ended, so a fix could have helped it.
 #[must_use]
 pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
-    // A backfill of an older day says nothing about the days that fail.
+    // A backfill of a day before the newest success is no repair: it does not test the days that fail.
     let newest_success = pipeline.runs.automatic_successes().next_back().map(|run| run.due);
     let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && Some(run.due) >= newest_success);
     let manual_successes = manual.filter_map(Run::succeeded_at);
@@ -18,19 +19,21 @@ pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     let since_success = pipeline.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
     let newest_first = Vec::from_iter(since_success);
     let mut attempts = 0;
-    let mut last_end = UnixMillis::ZERO;
-    // A parent may start one run for each of many inputs, of which only some are bad.
+    let mut last_attempt_end = UnixMillis::ZERO;
+    // Runs that a parent pipeline started do not count: it may start one for each of many inputs, of which
+    // only some are bad.
     for run in newest_first.iter().rev().filter(|run| run.trigger != Trigger::Pipeline) {
         if let Some(ended) = run.failed_at()
             && ended > last_repair
-            && run.due >= last_end
+            && run.due >= last_attempt_end
         {
             attempts += 1;
-            last_end = ended;
+            last_attempt_end = ended;
         }
     }
-    // The newer runs of a catch-up may still succeed.
-    let is_catching_up = newest_first.iter().any(|run| run.state == RunState::Open && run.due < last_end);
+    // An open run that was due before the last failure ended is part of a catch-up, which may still succeed.
+    let is_catching_up =
+        newest_first.iter().any(|run| run.state == RunState::Open && run.due < last_attempt_end);
     if is_catching_up { 0 } else { attempts }
 }
 

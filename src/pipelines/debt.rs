@@ -41,10 +41,13 @@ pub(crate) struct Ledger<'a> {
 }
 
 impl<'a> Ledger<'a> {
+    /// Collects the owed runs: the automatic ones since the newest automatic success, except those that a
+    /// repair (a resume or a manual success) has settled.
     pub(crate) fn new(pipeline: &'a Pipeline, period: Millis, now: UnixMillis) -> Self {
         let automatic = pipeline.runs.automatic();
         let mut owed = Vec::from_iter(automatic.rev().take_while(|run| run.succeeded_at().is_none()));
         owed.reverse();
+        // A missed run is not owed if it was due during a pause, or before the pipeline existed.
         owed.retain(|run| run.state != RunState::Missed || excused_until(pipeline, run.due).is_none());
         let success = pipeline.runs.automatic_successes().next_back();
         let mut ledger = Self { pipeline, period, now, success, owed, repair: None };
@@ -55,10 +58,11 @@ impl<'a> Ledger<'a> {
         ledger
     }
 
+    /// Returns the time of the first manual success or resume after an owed run failed or was missed.
     fn find_repair(&self) -> Option<UnixMillis> {
         let losses = self.owed.iter().filter_map(|run| lost_at(run));
         let first_loss = losses.chain(self.first_uncreated_run()).min()?;
-        // Reprocessing a day from before the newest success says nothing about what broke since.
+        // A manual run for a day before the newest success does not show that the later failures are fixed.
         let newer_runs =
             self.pipeline.runs.iter().rev().take_while(|run| Some(run.due) >= self.success_due());
         let manual_successes = newer_runs.filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
@@ -76,18 +80,25 @@ impl<'a> Ledger<'a> {
         let after_repair = self.repair.map(|repair| repair.plus(Millis::new(1)));
         let mut earliest = self.success_due().max(after_repair).unwrap_or_default();
         loop {
+            // Round `earliest` up to the schedule, which is `next_due` plus a whole number of periods.
             let periods = earliest.since(next_due).as_millis().div_ceil(self.period.as_millis());
             let due = next_due.plus(self.period.times(periods));
             match excused_until(self.pipeline, due) {
                 None => return Some(due),
+                // The pipeline was paused or did not exist at that time, so search again from when that
+                // ended.
                 Some(Excuse::Until(end)) if end > earliest => earliest = end,
+                // The pause has not ended, or the search cannot advance.
                 Some(Excuse::Until(_) | Excuse::Lasting) => return None,
             }
         }
     }
 
+    /// Summarizes the owed runs, including one that is due and was never created. Returns `None` if none is
+    /// owed.
     pub(crate) fn debt(&self) -> Option<Debt> {
         let uncreated_due = self.first_uncreated_run().filter(|due| *due <= self.now);
+        // The oldest is the first recorded run or the uncreated one, whichever was due first.
         let (oldest_due, oldest_run) = match self.owed.first() {
             Some(run) if uncreated_due.is_none_or(|due| run.due <= due) => {
                 (run.due, (run.state != RunState::Missed).then_some(run))
@@ -95,13 +106,15 @@ impl<'a> Ledger<'a> {
             Some(_) | None => (uncreated_due?, None),
         };
         let created = self.owed.iter().filter(|run| run.state != RunState::Missed);
-        // The due time of a run that exists does not count, because a catch-up creates runs long after they were due.
+        // Only a missed run waits from its due time. Others wait from their queueing, because a catch-up
+        // creates runs long after they were due.
         let missed_since = oldest_run.is_none().then_some(oldest_due);
         let waiting_since = created.map(|run| run.ready_since()).chain(missed_since).min()?;
         let failures = self.owed.iter().filter(|run| run.failed_at().is_some());
         Some(Debt {
             oldest_due,
             oldest_run: oldest_run.map(|run| run.id.clone()),
+            // Time spent waiting for the last successful run to end does not count.
             clock_start: waiting_since.max(self.success.and_then(Run::succeeded_at).unwrap_or_default()),
             failed: failures.clone().count(),
             first_failure: failures.clone().filter_map(|run| run.failed_at()).min(),
@@ -125,6 +138,7 @@ enum Excuse {
     Lasting,
 }
 
+/// Returns how long the pipeline need not run, if `due` is before its creation or during a pause.
 fn excused_until(pipeline: &Pipeline, due: UnixMillis) -> Option<Excuse> {
     if let Some(created) = pipeline.created
         && due < created

@@ -29,12 +29,14 @@ pub fn is_certainly_well(
     if settings.ignore {
         return true;
     }
+    // With too few successes, older runs could add enough failures to make the pipeline flaky.
     let ended = pipeline.runs.automatic().rev().filter(|run| run.ended_at().is_some());
     let successes = ended.take(FLAKY_WINDOW).filter_map(Run::succeeded_at).count();
     if successes <= FLAKY_WINDOW - FLAKY_FAILURES {
         return false;
     }
-    // The runs that were missed after the next due time depend on the period, which is not known yet.
+    // An overdue pipeline has missed one run in each period, and the period depends on the older runs. A run
+    // that was due during the current pause is not missed.
     let is_paused_since = |due| pipeline.pause_at(now).is_some_and(|pause| pause.during.contains(due));
     if pipeline.next_due.is_some_and(|due| due <= now && !is_paused_since(due)) {
         return false;
@@ -48,27 +50,34 @@ impl Pipeline {
         let period = Norms::learn(&self.runs, &Settings::default()).period;
         let repair = Ledger::new(self, period, now).repair;
         let latest_success = self.runs.iter().filter_map(Run::succeeded_at).max();
-        let oldest_needed = self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
+        // The allowance needs the recent successes, and the period needs the recent due times. In these
+        // bounds, `None` means that there are too few runs to drop any.
+        let oldest_needed_success =
+            self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
         let mut dues = Vec::from_iter(self.runs.automatic().map(|run| run.due));
         dues.dedup();
-        let automatic_from = oldest_needed.min(dues.iter().nth_back(RECENT - 1).copied());
+        let keep_automatic_from = oldest_needed_success.min(dues.iter().nth_back(RECENT - 1).copied());
         // The engine's failure limit also counts manual runs.
         let recent = RECENT.max(self.failure_limit.map_or(0, |limit| limit.get().into()));
         let mut ended = self.runs.iter().filter(|run| run.ended_at().is_some());
-        let manual_from = ended.nth_back(recent - 1).map(|run| run.due);
+        let keep_manual_from = ended.nth_back(recent - 1).map(|run| run.due);
         let first_due = self.runs.iter().next().map(|run| run.due);
         // If an owed run that is open succeeds, a later manual success can become the repair.
         let since_success = self.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
         let oldest_open = since_success.filter(|run| run.state == RunState::Open).map(|run| run.due).min();
         self.runs.retain(|run| {
             let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
-            let keep_from = if run.is_automatic() { automatic_from } else { manual_from };
+            let keep_from = if run.is_automatic() { keep_automatic_from } else { keep_manual_from };
             let is_recent = Some(run.due) >= keep_from;
-            let is_notable =
+            let is_repair_or_latest_success =
                 run.succeeded_at().is_some_and(|end| [repair, latest_success].contains(&Some(end)));
             // Without a success or an automatic run, time is counted from the oldest run.
-            let is_first_sign = Some(run.due) == first_due && oldest_needed.is_none();
-            is_recent || is_notable || can_repair || is_first_sign || run.state == RunState::Open
+            let is_first_sign_of_life = Some(run.due) == first_due && oldest_needed_success.is_none();
+            is_recent
+                || is_repair_or_latest_success
+                || can_repair
+                || is_first_sign_of_life
+                || run.state == RunState::Open
         });
     }
 }

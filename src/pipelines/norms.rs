@@ -45,11 +45,12 @@ impl Norms {
     }
 }
 
-/// Returns the period (term 3), which is never zero.
+/// Returns the period (term 3): the median gap between recent due times, or a day if there is no gap yet.
 fn learn_period(runs: &Runs) -> Millis {
     let mut gaps = Vec::new();
     let mut newer: Option<UnixMillis> = None;
     for run in runs.automatic().rev() {
+        // Runs that share a due time add no gap, so the period is never zero.
         if let Some(newer) = newer
             && newer > run.due
         {
@@ -64,8 +65,10 @@ fn learn_period(runs: &Runs) -> Millis {
     gaps.get(gaps.len() / 2).copied().unwrap_or(DAY)
 }
 
-/// Returns the allowance (term 8), or `None` if there are too few successes.
+/// Returns the allowance (term 8), which is how long a run may take before it is late. Returns `None` if
+/// there are too few successes to learn it from.
 fn learn_allowance(runs: &Runs) -> Option<Millis> {
+    // The extra success is only there to time the oldest recent one from.
     let newest_first: Vec<&Run> = runs.automatic_successes().rev().take(RECENT + 1).collect();
     if newest_first.len() < MIN_SUCCESSES {
         return None;
@@ -80,6 +83,7 @@ fn learn_allowance(runs: &Runs) -> Option<Millis> {
         shortest_whole_run = shortest_whole_run.min(ended.since(run.ready_since()));
     }
     own_times.sort_unstable();
+    // The longest is skipped, so that one outlier does not change the allowance.
     let second_longest = own_times[own_times.len() - 2];
     // Runs that overlap, or that always take days, need more than their own times allow.
     Some(second_longest.times(ALLOWANCE_FACTOR).min(DAY).max(shortest_whole_run.times(2)))

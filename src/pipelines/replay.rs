@@ -17,7 +17,8 @@ pub struct SentNotice {
     pub reason: Option<Reason>,
 }
 
-/// Returns what a sender that started at `since` would have sent until `now`.
+/// Returns the notices that a sender would have sent from `since` until `now`. It rebuilds the past records
+/// step by step, and judges them whenever the verdict can change.
 #[must_use]
 pub fn replay(
     pipeline: &Pipeline,
@@ -25,11 +26,12 @@ pub fn replay(
     since: UnixMillis,
     now: UnixMillis,
 ) -> Vec<SentNotice> {
-    let mut changes = list_changes(&pipeline.runs).into_iter().peekable();
+    let mut run_changes = list_changes(&pipeline.runs).into_iter().peekable();
     let scheduled = pipeline.runs.iter().filter(|run| run.trigger == Trigger::Schedule);
     let scheduled_dues = Vec::from_iter(scheduled.map(|run| run.due));
-    let pause_edges = pipeline.pauses.iter().flat_map(|pause| [Some(pause.during.start), pause.during.end]);
-    let pause_edges = Vec::from_iter(pause_edges.flatten());
+    let pause_starts_and_ends =
+        pipeline.pauses.iter().flat_map(|pause| [Some(pause.during.start), pause.during.end]);
+    let pause_starts_and_ends = Vec::from_iter(pause_starts_and_ends.flatten());
     let mut past = Pipeline { runs: Runs::default(), ..pipeline.clone() };
     let mut alerts = Alerts::default();
     let mut sent = Vec::new();
@@ -37,17 +39,18 @@ pub fn replay(
     let mut awaits_recovery = false;
     loop {
         let mut has_succeeded = false;
-        while let Some((_, run)) = changes.next_if(|(at, _)| *at <= time) {
+        while let Some((_, run)) = run_changes.next_if(|(at, _)| *at <= time) {
             has_succeeded |= run.succeeded_at().is_some();
             past.runs.insert(run);
         }
-        let mut changes_at = None;
-        // Only these events end a page. Judging at every failure of a long incident would take quadratic time.
-        if !awaits_recovery || has_succeeded || pause_edges.contains(&time) || time == now {
-            // The records do not show whether a run that was created late had been missed or paused.
-            let ahead = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
-            past.next_due = ahead.copied().or(pipeline.next_due);
-            // The records do not show since when the code has failed to load.
+        let mut verdict_changes_at = None;
+        // Only a success, a pause or a resume ends a page, so other steps are skipped while one is open.
+        // Judging at every failure of a long incident would take quadratic time.
+        if !awaits_recovery || has_succeeded || pause_starts_and_ends.contains(&time) || time == now {
+            // Assume that each scheduled run was created on time: the records do not show why one was late.
+            let next_scheduled = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
+            past.next_due = next_scheduled.copied().or(pipeline.next_due);
+            // The records do not show when a load error began, so it counts only at the present.
             past.has_load_error = pipeline.has_load_error && time == now;
             let verdict = judge(&past, settings, &[], time);
             let reason = verdict.problems.first().map(|problem| problem.reason);
@@ -56,14 +59,14 @@ pub fn replay(
             }
             // After an unknown verdict, any record can end the page.
             awaits_recovery = alerts.is_paging() && verdict.status != Status::Unknown;
-            changes_at = verdict.changes_at;
+            verdict_changes_at = verdict.changes_at;
             past.forget_old_runs(time);
         }
         if time == now {
             return sent;
         }
-        let events = [changes.peek().map(|(at, _)| *at), changes_at, alerts.held_back_until()];
-        let events = events.into_iter().flatten().chain(pause_edges.iter().copied());
+        let events = [run_changes.peek().map(|(at, _)| *at), verdict_changes_at, alerts.held_back_until()];
+        let events = events.into_iter().flatten().chain(pause_starts_and_ends.iter().copied());
         time = events.filter(|at| *at > time).min().map_or(now, |next| next.min(now));
     }
 }
@@ -76,6 +79,7 @@ fn list_changes(runs: &Runs) -> Vec<(UnixMillis, Run)> {
             RunState::Missed => changes.push((run.due, run.clone())),
             RunState::Open => changes.push((run.ready_since(), run.clone())),
             RunState::Succeeded { ended } | RunState::Failed { ended } => {
+                // The run was open first. `min` keeps that order for a run that ended before it was due.
                 changes.push((run.ready_since().min(ended), Run { state: RunState::Open, ..run.clone() }));
                 changes.push((ended, run.clone()));
             }

@@ -87,6 +87,7 @@ impl Settings {
         (settings, invalid)
     }
 
+    /// Applies a tag such as `quorate:deadline=2h`. A tag without the `quorate:` prefix is ignored.
     fn apply_tag(&mut self, tag: &str) -> Result<(), InvalidTag> {
         let lowercase = tag.trim().to_lowercase();
         let Some(setting) = lowercase.strip_prefix(TAG_PREFIX) else { return Ok(()) };

@@ -113,6 +113,7 @@ pub fn judge(pipeline: &Pipeline, settings: &Settings, outages: &[Interval], now
     judge_by(Norms::learn(&pipeline.runs, settings), pipeline, settings, outages, now)
 }
 
+/// Like [`judge`], with the given norms instead of those learned from the runs.
 pub(crate) fn judge_by(
     norms: Norms,
     pipeline: &Pipeline,
@@ -138,9 +139,11 @@ pub(crate) fn judge_by(
     if settings.ignore {
         return Verdict { status: Status::Ignored, ..verdict };
     }
-    // The runs of a schedule that has since been removed do not count, because no later run could make up for them.
+    // A pipeline that another one starts needs no trigger. Only the newest automatic run decides this: runs
+    // of a schedule that was since removed do not count, because no later run could make up for them.
     let is_child = pipeline.runs.automatic().next_back().is_some_and(|run| run.trigger == Trigger::Pipeline);
     let runs_by_itself = pipeline.has_own_trigger || is_child;
+    // Nothing is expected of a manually started pipeline, unless `every` asks for regular successes.
     if !runs_by_itself && settings.every.is_none() {
         return Verdict { status: Status::Manual, ..verdict };
     }
@@ -154,6 +157,7 @@ pub(crate) fn judge_by(
     if let Some(pause) = pause {
         checks.check_pause(pause);
     } else {
+        // These apply only while the pipeline is expected to run.
         checks.check_load_error();
         checks.check_every();
         if runs_by_itself {
@@ -176,10 +180,12 @@ struct Checks<'a> {
 }
 
 impl Checks<'_> {
+    /// Reports the problems of the owed runs, which are the automatic runs since the last success.
     fn check_debt(&mut self, ledger: &Ledger<'_>) {
         let Some(debt) = ledger.debt() else { return };
         let Norms { allowance, page_limit, .. } = self.verdict.norms;
         let run = debt.newest_failed_run.as_deref().or(debt.oldest_run.as_deref());
+        // Owed runs page only while the pipeline is unpaused. A deadline replaces the learned limit.
         if !self.verdict.is_paused {
             match self.settings.deadline {
                 Some(deadline) => self.check_limit(Reason::PastDeadline, debt.oldest_due, deadline, run),
@@ -211,12 +217,14 @@ impl Checks<'_> {
         }
     }
 
+    /// Reports a pause that needs a person: one made by quorate, or by the engine after repeated failures.
     fn check_pause(&mut self, pause: &Pause) {
         let is_ours = |other: &&Pause| other.is_by_quorate && other.during.contains(self.now);
         if let Some(ours) = self.pipeline.pauses.iter().find(is_ours) {
             self.report(Reason::PausedByQuorate, Some(ours.during.start), None);
         }
         self.expect_change(pause.during.end);
+        // The engine pauses a pipeline once its last `limit` runs, manual ones included, have all failed.
         let Some(limit) = self.pipeline.failure_limit.map(|limit| usize::from(limit.get())) else { return };
         let ended = self.pipeline.runs.iter().rev().filter(|run| run.ended_at().is_some());
         let failures = Vec::from_iter(ended.take(limit).filter(|run| run.failed_at().is_some()));
@@ -237,15 +245,17 @@ impl Checks<'_> {
         self.check_silence(Reason::NoSuccess, latest_success, every);
     }
 
+    /// Reports a pipeline that has not been started for a long time, and has no run scheduled within a year.
     fn check_idleness(&mut self) {
         if let Some(next_due) = self.pipeline.next_due {
-            let comes_into_view = next_due.minus(MAX_SCHEDULED_AHEAD);
-            if comes_into_view <= self.now {
+            let within_a_year_from = next_due.minus(MAX_SCHEDULED_AHEAD);
+            if within_a_year_from <= self.now {
                 return;
             }
-            self.expect_change(Some(comes_into_view));
+            self.expect_change(Some(within_a_year_from));
         }
-        // A catch-up's runs were due long ago, and some engines name no next due time while one is open.
+        // Count from the queueing, not the due time: a catch-up's runs were due long ago, and some engines
+        // report no next due time while one is open.
         let last_queued = self.pipeline.runs.automatic().next_back().map(Run::ready_since);
         let limit = self.verdict.norms.period.times(IDLE_PERIODS).max(MIN_IDLE);
         self.check_silence(Reason::Idle, last_queued, limit);
@@ -269,6 +279,7 @@ impl Checks<'_> {
         }
     }
 
+    /// Reports `reason` if `limit` has passed in counted time. Otherwise records when that will happen.
     fn check_limit(&mut self, reason: Reason, since: UnixMillis, limit: Millis, run: Option<&str>) {
         if self.stopwatch.since(since) >= limit {
             self.report(reason, Some(since), run);
@@ -295,6 +306,7 @@ impl Checks<'_> {
         self.verdict.problems.push(Problem { reason, since, run: run.map(str::to_owned) });
     }
 
+    /// Sorts the problems, worst first, and takes the status from the worst.
     fn finish(self) -> Verdict {
         let mut verdict = self.verdict;
         verdict.problems.sort_by_key(|problem| problem.reason);
@@ -302,6 +314,7 @@ impl Checks<'_> {
             verdict.status = worst.reason.status();
         }
         if verdict.status == Status::Page {
+            // `pages_at` is a forecast, and the pipeline pages already.
             verdict.pages_at = None;
         }
         verdict
