@@ -42,6 +42,7 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
+    /// Resumes delivery from a stored `state`. The outboxes of destinations that no longer exist are dropped.
     #[must_use]
     pub fn new(
         destinations: Vec<Destination>,
@@ -63,8 +64,9 @@ impl Dispatcher {
         &self.state
     }
 
-    /// Takes all open incidents. `ending` gives the reason for one that is no longer among them. Returns whether the
-    /// state must be stored before the next request.
+    /// Routes all open incidents to the outboxes, except the silenced ones. `ending` gives the reason for a
+    /// page whose incident is no longer open. Returns whether the state must be stored before the next
+    /// request.
     pub fn update<'a>(
         &mut self,
         incidents: impl IntoIterator<Item = &'a Incident>,
@@ -73,9 +75,11 @@ impl Dispatcher {
     ) -> bool {
         self.state.silences.retain(|silence| now < silence.until);
         let mut silenced = BTreeSet::new();
+        // Both maps hold incidents by destination name, and then by incident key.
         let mut pages = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
         let mut warnings = pages.clone();
         for incident in incidents {
+            // A test page must arrive whatever is silenced.
             if incident.audience != Audience::Test
                 && incident.subjects.iter().all(|subject| self.is_silenced(subject))
             {
@@ -157,6 +161,7 @@ impl Dispatcher {
     }
 }
 
+/// Returns the names of the destinations that get an incident. Warnings go only to chats.
 fn destinations_of<'a>(routing: &'a Routing, incident: &Incident) -> BTreeSet<&'a str> {
     let subjects = incident.subjects.iter();
     match (&incident.audience, incident.urgency) {

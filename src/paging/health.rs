@@ -37,6 +37,8 @@ pub enum Input {
 }
 
 impl Health {
+    /// Returns the state that follows `input`. A subject pages once it has been unwell for the input's delay,
+    /// and keeps paging until it has been good for long enough, or is gone.
     #[must_use]
     pub fn after(self, input: Input, now: UnixMillis) -> Self {
         let (since, good_since) = match self {
@@ -49,6 +51,7 @@ impl Health {
         let (since, good_since, page_after) = match input {
             Input::Gone => return Self::Healthy,
             Input::Good { lasts } => {
+                // `since` is `None` if the subject was healthy already.
                 let Some(since) = since else { return Self::Healthy };
                 let good_since = good_since.unwrap_or(now);
                 if now.since(good_since) >= lasts {
@@ -57,6 +60,7 @@ impl Health {
                 (since, Some(good_since), None)
             }
             Input::Bad { age, page_after } => (since.unwrap_or(now.minus(age)), None, page_after),
+            // Missing data makes a healthy subject unwell only if the caller wants a page for that.
             Input::Unknown { page_after: None } if since.is_none() => return Self::Healthy,
             Input::Unknown { page_after } => (since.unwrap_or(now), good_since, page_after),
         };

@@ -69,7 +69,8 @@ impl Outbox {
         self.chat.resume(now);
     }
 
-    /// Makes `open` the pages that the destination should have. Returns whether that changes what must be sent.
+    /// Updates the existing pages from the `open` incidents, and adds pages for new ones. Returns whether the
+    /// outbox has changed and must be stored.
     pub(crate) fn update(
         &mut self,
         channel: Channel,
@@ -84,7 +85,9 @@ impl Outbox {
         let known = BTreeSet::from_iter(self.pages.values().flat_map(Page::open_keys));
         let new = open.values().filter(|incident| incident.is_confirmed && !known.contains(&*incident.key));
         let mut new = Vec::from_iter(new);
+        // The oldest incidents get their own pages before the limit on new pages is reached.
         new.sort_by_key(|incident| incident.message.since);
+        // An arrival in the future means that the clock was set back.
         self.arrivals.retain(|arrival| *arrival <= now && now.since(*arrival) < FLOOD_PERIOD);
         for incident in new {
             self.admit(incident, now);
@@ -98,7 +101,7 @@ impl Outbox {
         for warning in open.values() {
             if let Audience::FirstStart(key) = &warning.audience
                 && let Some(page) = self.pages.get_mut(key)
-                && page.awaits_counted_arrival()
+                && page.is_undelivered_new_page()
                 && self.chat.mark_as_posted(&warning.key, now)
             {
                 page.warnings.push(warning.message.clone());
@@ -107,25 +110,30 @@ impl Outbox {
         self.chat.update(open, now);
     }
 
-    /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
+    /// Gives a new incident its own page, or adds it to a shared one: the first start's page, or a summary
+    /// once the limit on new pages is reached.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
-        // An open summary must not keep saying that this incident has ended.
+        // If the incident has returned, an open summary must stop listing it as ended.
         for page in self.pages.values_mut().filter(|page| page.ended.is_none()) {
             page.members.remove(&incident.key);
         }
-        let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
+        // Undelivered pages count towards the limit too, so the end of a destination's outage causes no
+        // flood.
+        let undelivered = self.pages.values().filter(|page| page.is_undelivered_new_page()).count();
         let mut key = &incident.key;
         if let Audience::FirstStart(shared_key) = &incident.audience {
             match self.pages.get_mut(shared_key) {
+                // The first such incident opens the shared page.
                 None => key = shared_key,
-                Some(shared) if shared.awaits_counted_arrival() => return shared.join(incident),
-                // Its silence has ended. A page that has arrived may have been acknowledged, and would hide it.
+                Some(shared) if shared.is_undelivered_new_page() => return shared.join(incident),
+                // The incident is late because it was silenced. The shared page may have been acknowledged by
+                // now, which would hide it, so it is treated like any other.
                 Some(_) => {
                     return self.admit(&Incident { audience: Audience::Routed, ..incident.clone() }, now);
                 }
             }
         }
-        if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
+        if incident.audience == Audience::Test || self.arrivals.len() + undelivered < MAX_NEW_PAGES {
             let page = Page::for_incident(key, incident, self.pages.get(key), now);
             self.pages.insert(key.clone(), page);
         } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {
@@ -140,7 +148,8 @@ impl Outbox {
     pub(crate) fn next(&mut self, channel: Channel, now: UnixMillis) -> Option<Notification> {
         let mut due = Vec::from_iter(self.pages.values().filter(|page| page.is_due(channel, now)));
         if channel == Channel::Chat {
-            // The newest message about an incident counts, so the end of its previous page goes first.
+            // In a chat the last message counts, so an incident's old page must end before its new one is
+            // posted.
             let ended = due.iter().copied().filter(|page| page.ended.is_some());
             let ending = BTreeSet::from_iter(ended.flat_map(|page| page.members.keys().map(String::as_str)));
             due.retain(|page| page.open_keys().all(|key| !ending.contains(key)));
@@ -148,10 +157,13 @@ impl Outbox {
         if let Some(page) = due.into_iter().min_by_key(|page| page.place_in_queue()) {
             return Some(Notification::Page(page.clone()));
         }
+        // A failed chat with nothing to send is probed to detect its recovery. A rejected page would keep it
+        // marked as failing anyway.
         let needs_probe = channel == Channel::Chat && self.failure.is_some() && !self.has_rejected_page(now);
         self.chat.next(needs_probe, now)
     }
 
+    /// Records the outcome of a request, and updates whether the destination counts as failing.
     pub(crate) fn finish(&mut self, channel: Channel, sent: Notification, outcome: Outcome, now: UnixMillis) {
         match sent {
             Notification::Page(sent) => self.finish_page(channel, &sent, &outcome, now),
@@ -159,6 +171,7 @@ impl Outbox {
             Notification::Events { listed, unlisted } => self.chat.finish_events(listed, unlisted, &outcome),
         }
         match outcome {
+            // The destination is still failing while it rejects another page.
             Outcome::Delivered if self.has_rejected_page(now) => {}
             Outcome::Delivered => self.failure = None,
             Outcome::Failed(error) | Outcome::Rejected(error) => {
@@ -171,11 +184,13 @@ impl Outbox {
         }
     }
 
+    /// Records the outcome for one page, and forgets the page once its end has been delivered.
     fn finish_page(&mut self, channel: Channel, sent: &Page, outcome: &Outcome, now: UnixMillis) {
         let Some(page) = self.pages.get_mut(&sent.key) else { return };
         let had_arrived = page.has_arrived();
         page.finish(channel, sent, outcome, now);
-        if !had_arrived && page.has_arrived() && sent.awaits_counted_arrival() {
+        // A page's first delivery counts towards the limit on new pages.
+        if !had_arrived && page.has_arrived() && sent.is_undelivered_new_page() {
             self.arrivals.push(now);
         }
         if page.is_done() {

@@ -49,7 +49,8 @@ impl Address {
         Some(Self { url: text.replacen(&format!("{login}@"), "", 1), authorization: Some(authorization) })
     }
 
-    /// Posts `body` as JSON, or sends a GET request if there is none. `secret` is a key that the body has.
+    /// Posts `body` as JSON, or sends a GET request if there is none. `secret` is a key in the body, which
+    /// must not appear in an error.
     pub(crate) async fn send(
         &self,
         client: &HttpClient,
@@ -78,6 +79,7 @@ impl Address {
         }
     }
 
+    /// Classifies a response, and describes a failure without revealing the URL or `secret`.
     fn judge(&self, response: &HttpResponse, secret: Option<&str>) -> Outcome {
         if response.status.is_success() {
             return Outcome::Delivered;
@@ -89,6 +91,7 @@ impl Address {
             error += &format!(": {}", escape_line(reason));
         }
         match response.status.as_u16() {
+            // These statuses blame the body, so sending the same request again would not help.
             400 | 413 | 422 => Outcome::Rejected(error),
             _ => Outcome::Failed(error),
         }
@@ -97,6 +100,7 @@ impl Address {
     /// Returns a short body, unless it repeats a part of the URL's path or the key, as some servers do.
     fn quotable_reason<'a>(&self, body: &'a [u8], secret: Option<&str>) -> Option<&'a str> {
         let reason = str::from_utf8(body).ok()?.trim();
+        // Skip the scheme and the host. Short parts, such as `api`, are not secrets.
         let parts = self.url.split(['/', '?', '&', '=']).skip(3).filter(|part| part.len() >= 8);
         let has_secret = parts.chain(secret).any(|part| reason.contains(part));
         ((1..=MAX_QUOTED_BYTES).contains(&reason.len()) && !has_secret).then_some(reason)

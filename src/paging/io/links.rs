@@ -38,6 +38,7 @@ impl PageLinks {
     #[must_use]
     pub fn find(&self, subjects: &[Labels]) -> Option<String> {
         let name = subjects.first()?.names.first()?;
+        // `{name}` can be filled in only if all subjects have the same name, and it is not a pattern.
         let has_one_name =
             !name.contains('*') && subjects.iter().all(|subject| subject.names.first() == Some(name));
         let (_, url) = self.0.iter().find(|(pattern, url)| {

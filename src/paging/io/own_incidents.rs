@@ -12,6 +12,7 @@ pub(crate) fn is_own(key: &str) -> bool {
     key.starts_with(KEY_PREFIX)
 }
 
+/// Returns the page that notifies the other destinations that delivery to `name` keeps failing.
 #[must_use]
 pub fn failing_destination(name: &str, failure: &Failure) -> Incident {
     let thing = format!("Delivery of pages to {name}");
@@ -29,6 +30,7 @@ pub fn failing_destination(name: &str, failure: &Failure) -> Incident {
     page(&format!("destination/{name}"), name, Audience::AllExcept(name.to_owned()), message)
 }
 
+/// Returns the page for a sender whose last check finished at `since`, and which is still running.
 #[must_use]
 pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
     let thing = format!("quorate itself ({})", sender.name);
@@ -44,6 +46,7 @@ pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
     page("hung", "quorate", Audience::Routed, message)
 }
 
+/// Returns the page for a sender that is exiting with `error`.
 #[must_use]
 pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Incident {
     let thing = format!("quorate itself ({})", sender.name);
@@ -60,6 +63,7 @@ pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Inciden
     page("exited", "quorate", Audience::Routed, message)
 }
 
+/// Returns the warning that the state file cannot be written. It is no page, because delivery still works.
 #[must_use]
 pub fn unsaved_state(sender: &Sender, error: String, since: UnixMillis) -> Incident {
     let thing = format!("quorate itself ({})", sender.name);

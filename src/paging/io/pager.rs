@@ -96,9 +96,15 @@ struct Shared {
 }
 
 impl Pager {
-    /// Starts delivery. `first` must have the pages that the sender's stored state has open.
+    /// Starts the delivery task. `first_assessment` must list the incidents that the stored state has
+    /// open, or their pages would end.
     #[must_use]
-    pub fn start(settings: PagerSettings, sender: Sender, mut file: StateFile, first: Assessment) -> Self {
+    pub fn start(
+        settings: PagerSettings,
+        sender: Sender,
+        mut file: StateFile,
+        first_assessment: Assessment,
+    ) -> Self {
         let destinations =
             Vec::from_iter(settings.receivers.iter().map(|receiver| receiver.destination.clone()));
         let breakers = destinations.iter().map(|destination| {
@@ -113,7 +119,7 @@ impl Pager {
         );
         let shared = Shared {
             dispatcher,
-            assessment: first,
+            assessment: first_assessment,
             assessed: Instant::now(),
             test: None,
             exit: file.exit(),
@@ -141,10 +147,11 @@ impl Pager {
     /// Replaces the open incidents. Call it at least every few seconds: a sender that stops doing so pages.
     pub fn publish(&self, mut assessment: Assessment) {
         let mut shared = lock(&self.shared);
+        // A working process ends the page about its predecessor's exit, unless it is itself about to exit.
         if assessment.is_working && !*self.stop.borrow() {
             shared.exit = None;
         }
-        // The task may not have seen the previous assessment.
+        // The task may not have processed the previous assessment, so keep its endings and its unsaved state.
         let mut endings = std::mem::take(&mut shared.assessment.endings);
         endings.append(&mut assessment.endings);
         let state = assessment.state.or(shared.assessment.state.take());
@@ -188,8 +195,9 @@ impl Pager {
         }
         let now = steady_clock();
         let until = now.plus(duration);
-        let change = {
+        let change_number = {
             let mut shared = lock(&self.shared);
+            // A silence with the same name is replaced, so it does not count towards the limit.
             if shared.dispatcher.silences().iter().filter(|known| known.name != name).count() >= MAX_SILENCES
             {
                 return Err(SilenceError::TooMany);
@@ -200,7 +208,8 @@ impl Pager {
             shared.changes += 1;
             shared.changes
         };
-        let is_stored = self.wait_for(FLUSH_WAIT, |shared| shared.stored_changes >= change).await;
+        // Confirm only a silence that would survive a restart.
+        let is_stored = self.wait_for(FLUSH_WAIT, |shared| shared.stored_changes >= change_number).await;
         if is_stored { Ok(until) } else { Err(SilenceError::NotStored) }
     }
 
@@ -209,17 +218,19 @@ impl Pager {
         let test = own_incidents::test(steady_clock());
         let key = test.key.clone();
         lock(&self.shared).test = Some(test);
-        let failures = Vec::from_iter(self.circuit_breakers().map(|breaker| breaker.status().failures));
+        let failures_before =
+            Vec::from_iter(self.circuit_breakers().map(|breaker| breaker.status().failures));
+        // A destination that is backing off must be tried now too.
         self.circuit_breakers().for_each(|breaker| breaker.end_backoff());
         let has_arrived =
             |shared: &Shared, name: &str| shared.dispatcher.page(name, &key).is_some_and(Page::has_arrived);
-        let are_all_known = |shared: &Shared| {
-            let mut destinations = self.breakers.iter().zip(&failures);
+        let have_all_responded = |shared: &Shared| {
+            let mut destinations = self.breakers.iter().zip(&failures_before);
             destinations.all(|((name, breaker), before)| {
                 has_arrived(shared, name) || breaker.status().failures > *before
             })
         };
-        self.wait_for(REQUEST_TIMEOUT + FLUSH_WAIT, are_all_known).await;
+        self.wait_for(REQUEST_TIMEOUT + FLUSH_WAIT, have_all_responded).await;
         let shared = lock(&self.shared);
         let result = |name: &String| {
             let error =
@@ -249,6 +260,7 @@ impl Pager {
         drop(tokio::time::timeout(FLUSH_WAIT, self.stop.closed()).await);
     }
 
+    /// Wakes the delivery task, and polls until `is_done` holds. Returns `false` if `limit` passes first.
     async fn wait_for(&self, limit: Duration, is_done: impl Fn(&Shared) -> bool) -> bool {
         self.stop.send_modify(|_| {}); // Wakes the task.
         let deadline = Instant::now() + limit;

@@ -132,6 +132,7 @@ impl PagerSettings {
 
     /// Iterates over the keys whose values differ in `other`, except for `webhook_url_file`.
     pub fn changed_keys(&self, other: &Self) -> impl Iterator<Item = &'static str> {
+        // The destination `webhook` comes from `webhook_url_file`, not from a `[[destination]]` table.
         let is_table = |receiver: &&Receiver| receiver.destination.name != WEBHOOK;
         let differs = [
             (
@@ -229,6 +230,7 @@ impl DestinationText {
         SecretPlace::either(self.key_file.as_deref(), self.key_env.as_deref())
     }
 
+    /// Returns the message for the first invalid setting in this table, if any.
     fn problem(&self) -> Option<&'static str> {
         let is_name_character =
             |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
@@ -251,6 +253,7 @@ impl DestinationText {
         }
     }
 
+    /// Returns the message for a URL that is missing or invalid, or that would expose a secret.
     fn url_problem(&self) -> Option<&'static str> {
         let has_secret_url = self.secret_url().is_some();
         let is_webhook = matches!(self.service, Service::Slack | Service::Teams);
@@ -258,6 +261,7 @@ impl DestinationText {
             return Some("a webhook's URL is a secret: save it in a file, and set only `url_file`");
         }
         let Some(url) = &self.url else {
+            // PagerDuty has a default URL.
             let needs_url = self.service == Service::Alertmanager && !has_secret_url;
             return needs_url.then_some("set `url`, such as \"http://alertmanager:9093\"");
         };
@@ -276,6 +280,7 @@ impl DestinationText {
         None
     }
 
+    /// Reads the secrets of a table that has been checked, and completes the URL with the service's API path.
     fn read(&self, directory: &Path) -> Result<Receiver, ConfigError> {
         let mut address = match self.secret_url() {
             Some(place) => place.read_address(directory)?,
@@ -289,6 +294,7 @@ impl DestinationText {
             Service::Alertmanager => Some("/api/v2/alerts"),
         };
         if let Some(path) = path {
+            // The configured URL may end with the path already.
             address.url = format!("{}{path}", address.url.trim_end_matches('/').trim_end_matches(path));
         }
         let routing_key = self.key().map(|place| place.read_word(directory, "the key")).transpose()?;
@@ -303,6 +309,7 @@ impl Receiver {
             Service::PagerDuty => Channel::Pager,
             Service::Alertmanager => Channel::Alertmanager,
         };
+        // The fingerprint is stored to detect a changed address, so it is a digest that reveals no secret.
         let identity = format!("{} {}", address.url, routing_key.as_deref().unwrap_or_default());
         let fingerprint = format!("{:.8}", Digest::of(identity.as_bytes()).to_string());
         Self {
@@ -333,6 +340,7 @@ impl<'a> SecretPlace<'a> {
         ConfigError::for_whole_file(&place, message)
     }
 
+    /// Reads a secret, which must be a single word. `what` names it in an error.
     fn read_word(self, directory: &Path, what: &str) -> Result<String, ConfigError> {
         let text = match self {
             Self::File(file) => text_file::read(&directory.join(file))

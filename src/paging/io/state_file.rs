@@ -53,7 +53,7 @@ impl StateFile {
         let path = directory.join(STATE_FILE);
         let contents = read_contents(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                // The first save replaces the file, which a later release may have written.
+                // Keep a copy: a later release may have written the file, and the first save replaces it.
                 drop(fs::copy(&path, path.with_extension("unreadable")));
                 tracing::warn!(
                     target: LOG_TARGET, path = %path.display(), %error,
@@ -91,7 +91,8 @@ impl StateFile {
         std::mem::take(&mut self.contents.delivery)
     }
 
-    /// Replaces the file, and returns whether that is done. `sender` is the sender's state if it has changed.
+    /// Replaces the file, and returns whether the write succeeded in time. `sender` is the sender's new
+    /// state, or `None` to keep the stored one.
     pub(crate) async fn save(
         &mut self,
         sender: Option<Value>,
@@ -100,7 +101,7 @@ impl StateFile {
     ) -> bool {
         let sender = sender.unwrap_or_else(|| self.contents.sender.take());
         self.contents = Contents { version: VERSION, is_restored: false, sender, delivery, exit };
-        // An earlier write that hangs could otherwise finish last.
+        // Start no write while an earlier one hangs: that could finish last, and restore old contents.
         if self.write.as_ref().is_some_and(|write| !write.is_finished()) {
             return false;
         }
@@ -109,6 +110,7 @@ impl StateFile {
         let write =
             self.write.insert(tokio::task::spawn_blocking(move || replace_private_file(&path, &bytes)));
         let Ok(Ok(result)) = tokio::time::timeout(WRITE_WAIT, write).await else { return false };
+        // Log only the first failure in a row.
         if let Err(error) = &result
             && self.error.is_none()
         {

@@ -16,6 +16,7 @@ const ALERT_LIFETIME: Millis = Millis::from_secs(86_400);
 /// PagerDuty's limit on a key.
 const MAX_KEY_BYTES: usize = 255;
 
+/// Builds the JSON body of a request, in the format of the receiver's service.
 pub(crate) fn body(
     receiver: &Receiver,
     notification: &Notification,
@@ -27,11 +28,12 @@ pub(crate) fn body(
         (Service::PagerDuty, Notification::Page(page)) => pagerduty(receiver, page, text, sender),
         (Service::Alertmanager, Notification::Page(page)) => alertmanager(page, text, sender, now),
         (Service::Teams, _) => teams(text),
-        // Only a chat is sent anything but pages.
+        // Only Slack gets here, because PagerDuty and Alertmanager are sent nothing but pages.
         (Service::Slack | Service::PagerDuty | Service::Alertmanager, _) => slack(text),
     }
 }
 
+/// Builds a Slack message. Only quorate's own advice and footer may contain code spans.
 fn slack(text: &Text) -> Value {
     let bold =
         |text: &str| if text.is_empty() { String::new() } else { format!("*{}*", escape_outside_text(text)) };
@@ -72,6 +74,7 @@ fn teams(text: &Text) -> Value {
     json!({"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}]})
 }
 
+/// Builds the event that triggers or updates a page, or resolves it once it has ended.
 fn pagerduty(receiver: &Receiver, page: &Page, text: &Text, sender: &Sender) -> Value {
     let key = full_key(page, sender);
     if page.ended.is_some() {
@@ -92,7 +95,8 @@ fn pagerduty(receiver: &Receiver, page: &Page, text: &Text, sender: &Sender) -> 
     })
 }
 
-/// The labels are the alert's identity, so they have nothing that can change.
+/// Builds the alert for a page. Alertmanager identifies an alert by its labels, so they hold only values that
+/// never change.
 fn alertmanager(page: &Page, text: &Text, sender: &Sender, now: UnixMillis) -> Value {
     let mut alert = json!({
         "labels": {"alertname": "QuoratePage", "severity": "page", "sender": sender.id, "page": page.key},
@@ -106,6 +110,7 @@ fn alertmanager(page: &Page, text: &Text, sender: &Sender, now: UnixMillis) -> V
     json!([alert])
 }
 
+/// Returns a page's key for PagerDuty. One that is too long ends in a digest, so that it stays unique.
 fn full_key(page: &Page, sender: &Sender) -> String {
     let mut key = format!("{}/{}", sender.id, page.key);
     if key.len() > MAX_KEY_BYTES {
@@ -119,13 +124,13 @@ fn escape_outside_text(text: &str) -> String {
     escape_markup(&text.replace('`', "'"))
 }
 
-/// Escapes links and mentions, and keeps code. A zero-width space after `@` prevents a mention. No chat program reads
-/// one in the middle of a word, so a name such as `failing@etl` can be copied as it is.
+/// Escapes links and mentions, and keeps code spans. A zero-width space breaks up `](` and `@name`.
 fn escape_markup(text: &str) -> String {
     let text =
         text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace("](", "]\u{200b}(");
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
+        // An `@` inside a word is no mention, so a name such as `failing@etl` stays intact for copying.
         let starts_a_word = !escaped.ends_with(|last: char| last.is_ascii_alphanumeric());
         escaped.push(character);
         if character == '@' && starts_a_word {

@@ -49,6 +49,8 @@ pub(crate) struct Line {
 }
 
 impl Text {
+    /// Puts a notification into words. `omits_error_text` leaves out other programs' errors, which can hold
+    /// secrets.
     #[must_use]
     pub fn new(
         notification: &Notification,
@@ -62,13 +64,14 @@ impl Text {
             link: None,
             footer: format!("Sent by quorate, {}.", sender.name),
         };
-        let is_about_one = |page: &Page| !page.is_summary() && page.members.len() + page.warnings.len() == 1;
+        let has_one_incident =
+            |page: &Page| !page.is_summary() && page.members.len() + page.warnings.len() == 1;
         match notification {
             Notification::Page(page) => match page.members.values().next() {
-                Some(Member { message, ending: None, .. }) if is_about_one(page) => {
+                Some(Member { message, ending: None, .. }) if has_one_incident(page) => {
                     text.describe_page(page, message, omits_error_text, now);
                 }
-                Some(Member { message, ending: Some(ending), .. }) if is_about_one(page) => {
+                Some(Member { message, ending: Some(ending), .. }) if has_one_incident(page) => {
                     text.describe_end(page, message, *ending);
                 }
                 Some(_) | None => text.describe_summary(page, omits_error_text, now),
@@ -79,42 +82,56 @@ impl Text {
         text
     }
 
-    fn push(&mut self, label: &'static str, text: &str, advice: &str) {
+    /// Adds a line of a bold `label`, plain `text`, and `advice` that may contain commands in backticks.
+    fn push_line(&mut self, label: &'static str, text: &str, advice: &str) {
         if !text.is_empty() || !advice.is_empty() {
             self.lines.push(Line { label, text: clip(text), advice: clip(advice) });
         }
     }
 
+    fn push_plain(&mut self, text: &str) {
+        self.push_line("", text, "");
+    }
+
+    fn push_labelled(&mut self, label: &'static str, text: &str) {
+        self.push_line(label, text, "");
+    }
+
+    fn push_with_advice(&mut self, text: &str, advice: &str) {
+        self.push_line("", text, advice);
+    }
+
     fn describe_page(&mut self, page: &Page, message: &Message, omits_error_text: bool, now: UnixMillis) {
         if !page.is_test() {
-            self.push(
+            self.push_labelled(
                 "Needs a person now",
                 &format!(": this began at {}.", describe_start(message, now)),
-                "",
             );
         }
         self.describe_message(message, omits_error_text);
     }
 
+    /// Sets the headline and the link, and adds what was observed, what quorate did, and what to do next.
     fn describe_message(&mut self, message: &Message, omits_error_text: bool) {
         self.headline = clip(&message.title);
         self.link.clone_from(&message.link);
-        self.push("", &message.seen, "");
+        self.push_plain(&message.seen);
         for related in message.related.iter().take(MAX_DETAILS) {
-            self.push("", &format!("- {related}"), "");
+            self.push_plain(&format!("- {related}"));
         }
-        self.push_rest(message.related.len(), MAX_DETAILS);
-        self.push("", &message.action, "");
+        self.push_unlisted_count(message.related.len(), MAX_DETAILS);
+        self.push_plain(&message.action);
         if !omits_error_text {
             for error in message.errors.iter().take(MAX_DETAILS) {
-                self.push("", &format!("Details: {error}"), "");
+                self.push_plain(&format!("Details: {error}"));
             }
         }
         if !message.next.is_empty() {
-            self.push("Next", ": ", &message.next);
+            self.push_line("Next", ": ", &message.next);
         }
     }
 
+    /// Describes why a page about a single incident has ended, and how long it lasted.
     fn describe_end(&mut self, page: &Page, message: &Message, ending: Ending) {
         if page.is_test() {
             "The test page from quorate has ended".clone_into(&mut self.headline);
@@ -146,20 +163,27 @@ impl Text {
         self.headline = clip(&format!("{}: {state}", message.thing));
         let ended = page.ended.unwrap_or(message.since);
         let lasted = format_elapsed(ended.since(message.since));
-        self.push("No longer paging", &format!(" at {}, after {lasted}. {meaning}", format_date(ended)), "");
-        self.push("", &format!("The page was: {}", message.title), "");
+        self.push_labelled(
+            "No longer paging",
+            &format!(" at {}, after {lasted}. {meaning}", format_date(ended)),
+        );
+        self.push_plain(&format!("The page was: {}", message.title));
     }
 
+    /// Describes a page that incidents share: those that were broken at the first start, or those beyond the
+    /// limit on new pages.
     fn describe_summary(&mut self, page: &Page, omits_error_text: bool, now: UnixMillis) {
         let mut members = Vec::from_iter(page.members.values());
+        // Open incidents come first, and among them the newest.
         members.sort_by_key(|member| (member.ending.is_some(), std::cmp::Reverse(member.message.since)));
         if let Some(ended) = page.ended {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
-            self.push("", &format!("The last of them ended at {}.", format_date(ended)), "");
+            self.push_plain(&format!("The last of them ended at {}.", format_date(ended)));
         } else if page.is_first_start()
             && let [only] = members[..]
         {
+            // A single incident is described in full, so it is not listed again below.
             self.describe_page(page, &only.message, omits_error_text, now);
             members.clear();
         } else if page.is_first_start() {
@@ -167,8 +191,9 @@ impl Text {
             let things = list_things(open.map(|member| &member.message));
             self.headline = clip(&format!("{things}: already broken when quorate started"));
             let advice = "`quorate status` has the cause and the next step for each.";
-            self.push("Needs a person now", ". This page ends with the last of them. ", advice);
+            self.push_line("Needs a person now", ". This page ends with the last of them. ", advice);
         } else if let Some(Member { message: newest, .. }) = members.first() {
+            // A summary of a flood describes its newest incident in full, and lists the others.
             self.describe_page(page, newest, omits_error_text, now);
             members.remove(0);
             let others = members.iter().filter(|member| member.ending.is_none()).count();
@@ -176,20 +201,21 @@ impl Text {
                 self.headline += &format!(" (and {})", format_count(others, "more problem"));
             }
             let why = "Three other pages came within 15 minutes, so further problems share this one.";
-            self.push("", why, " `quorate status` lists them all.");
+            self.push_with_advice(why, " `quorate status` lists them all.");
         }
         self.list_members(&members);
         if !page.warnings.is_empty() {
-            self.push("", "These are only warnings:", "");
+            self.push_plain("These are only warnings:");
             page.warnings.iter().take(MAX_LISTED).for_each(|warning| self.push_item(warning));
-            self.push_rest(page.warnings.len(), MAX_LISTED);
+            self.push_unlisted_count(page.warnings.len(), MAX_LISTED);
         }
     }
 
+    /// Lists the incidents of a shared page: first the open ones, then those that have ended.
     fn list_members(&mut self, members: &[&Member]) {
         let open = Vec::from_iter(members.iter().filter(|member| member.ending.is_none()));
         open.iter().take(MAX_LISTED).for_each(|member| self.push_item(&member.message));
-        self.push_rest(open.len(), MAX_LISTED);
+        self.push_unlisted_count(open.len(), MAX_LISTED);
         let ended =
             Vec::from_iter(members.iter().filter_map(|member| Some((&member.message, member.ending?))));
         for (message, ending) in ended.iter().take(MAX_LISTED) {
@@ -201,11 +227,12 @@ impl Text {
                 Ending::Removed => "removed",
                 Ending::Silenced => "silenced",
             };
-            self.push("No longer paging", &format!(": {}, {state}", message.thing), "");
+            self.push_labelled("No longer paging", &format!(": {}, {state}", message.thing));
         }
-        self.push_rest(ended.len(), MAX_LISTED);
+        self.push_unlisted_count(ended.len(), MAX_LISTED);
     }
 
+    /// Describes a single warning in full, or lists several.
     fn describe_warnings(
         &mut self,
         warnings: &BTreeMap<String, Message>,
@@ -213,48 +240,51 @@ impl Text {
         now: UnixMillis,
     ) {
         if let [message] = Vec::from_iter(warnings.values())[..] {
-            self.push(
+            self.push_labelled(
                 "Warning",
                 &format!(", not a page: this began at {}.", describe_start(message, now)),
-                "",
             );
             return self.describe_message(message, omits_error_text);
         }
         self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
-        self.push("Warnings", ", not a page:", "");
+        self.push_labelled("Warnings", ", not a page:");
         for message in warnings.values().take(MAX_LISTED) {
             self.push_item(message);
         }
-        self.push_rest(warnings.len(), MAX_LISTED);
+        self.push_unlisted_count(warnings.len(), MAX_LISTED);
         let mut steps = warnings.values().map(|message| message.next.as_str());
-        let shared = steps.next().filter(|first| steps.all(|step| step == *first));
-        self.push("Next", ": ", shared.unwrap_or("`quorate status` gives the next step for each."));
+        let common_step = steps.next().filter(|first| steps.all(|step| step == *first));
+        self.push_line("Next", ": ", common_step.unwrap_or("`quorate status` gives the next step for each."));
     }
 
+    /// Lists events, and counts the `unlisted` ones that were dropped in a burst.
     fn describe_events(&mut self, listed: &[Event], unlisted: usize) {
         for Event { title, time, text, command, .. } in listed {
-            self.push(title, &format!(" at {}: {text} ", format_time(*time)), &format!("Run `{command}`"));
+            self.push_line(
+                title,
+                &format!(" at {}: {text} ", format_time(*time)),
+                &format!("Run `{command}`"),
+            );
         }
         if unlisted > 0 {
             let advice = "Run `quorate status`, `quorate history` and `quorate review`";
-            self.push("", &format!("More events: {unlisted}. "), advice);
+            self.push_with_advice(&format!("More events: {unlisted}. "), advice);
         } else if listed.is_empty() {
-            self.push("", "quorate can post here again. Its earlier attempts failed.", "");
+            // A notification without events is a probe of a chat that was failing.
+            self.push_plain("quorate can post here again. Its earlier attempts failed.");
         }
     }
 
     fn push_item(&mut self, message: &Message) {
         let link = message.link.as_deref().unwrap_or_default();
-        self.push(
-            "",
+        self.push_plain(
             format!("- {} (since {}) {link}", message.title, format_date(message.since)).trim_end(),
-            "",
         );
     }
 
-    fn push_rest(&mut self, count: usize, listed: usize) {
+    fn push_unlisted_count(&mut self, count: usize, listed: usize) {
         if count > listed {
-            self.push("", &format!("- and {} more", count - listed), "");
+            self.push_plain(&format!("- and {} more", count - listed));
         }
     }
 

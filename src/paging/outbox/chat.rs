@@ -45,8 +45,10 @@ impl ChatQueue {
         self.posted.values_mut().for_each(|posted| posted.last_open = now);
     }
 
-    /// Takes the warnings that are open. One that ends before its batch is never posted.
+    /// Queues the `open` warnings that have not been posted yet. One that ends before its batch is never
+    /// posted.
     pub(crate) fn update(&mut self, open: &BTreeMap<&str, &Incident>, now: UnixMillis) {
+        // A warning can be posted again only once its post is old and it has been absent for a while.
         self.posted.retain(|key, posted| {
             if open.contains_key(key.as_str()) {
                 posted.last_open = now;
@@ -55,6 +57,7 @@ impl ChatQueue {
         });
         // The clock may have been set back.
         self.next_batch = self.next_batch.min(now.plus(BATCH_INTERVAL));
+        // The first warning of a batch waits for others.
         if self.warnings.is_empty() {
             self.next_batch = self.next_batch.max(now.plus(BATCH_WAIT));
         }
@@ -79,6 +82,8 @@ impl ChatQueue {
         }
     }
 
+    /// Returns the warnings if their batch is due, or else the queued events. `needs_probe` asks for a
+    /// message even without events, to test a chat that was failing.
     pub(super) fn next(&mut self, needs_probe: bool, now: UnixMillis) -> Option<Notification> {
         if !self.warnings.is_empty() && now >= self.next_batch {
             Some(Notification::Warnings(self.warnings.clone()))
@@ -90,12 +95,14 @@ impl ChatQueue {
         }
     }
 
+    /// Records the outcome of a batch of warnings. They stay queued unless they were delivered.
     pub(super) fn finish_warnings(
         &mut self,
         sent: &BTreeMap<String, Message>,
         outcome: &Outcome,
         now: UnixMillis,
     ) {
+        // A failed batch stays due for a retry. A rejected one waits for the next interval.
         if matches!(outcome, Outcome::Failed(_)) {
             return;
         }
@@ -108,12 +115,15 @@ impl ChatQueue {
         }
     }
 
+    /// Records the outcome of a message with events. `unlisted` is the number that it only counted.
     pub(super) fn finish_events(&mut self, listed: Vec<Event>, unlisted: usize, outcome: &Outcome) {
         match outcome {
             Outcome::Delivered => {}
+            // The same text would be rejected again, so the next message only counts these events.
             Outcome::Rejected(_) => self.unlisted_events += unlisted + listed.len(),
             Outcome::Failed(_) => {
                 self.unlisted_events += unlisted;
+                // Queue them again, ahead of those that arrived in the meantime.
                 let newer = std::mem::replace(&mut self.events, listed);
                 newer.into_iter().for_each(|event| self.push(event));
             }

@@ -67,7 +67,8 @@ struct Delivery {
 }
 
 impl Page {
-    /// `earlier` is an ended page with the same key, whose failed requests may still arrive.
+    /// Opens a page for one incident. `earlier` is an ended page with the same key. Its pending repeats carry
+    /// over, because its failed requests may still arrive and end the new page.
     pub(super) fn for_incident(
         key: &str,
         incident: &Incident,
@@ -139,7 +140,8 @@ impl Page {
             && self.delivery.is_none_or(|delivery| now.since(delivery.first) < FLOOD_PERIOD)
     }
 
-    pub(super) fn awaits_counted_arrival(&self) -> bool {
+    /// Returns whether this page is open, has not arrived yet, and will count towards the limit on new pages.
+    pub(super) fn is_undelivered_new_page(&self) -> bool {
         matches!(self.kind, PageKind::Single | PageKind::FirstStart)
             && self.delivery.is_none()
             && self.ended.is_none()
@@ -172,7 +174,8 @@ impl Page {
         }
     }
 
-    /// Updates the members from the incidents that are `open`. Returns whether the page must be stored again.
+    /// Updates the members from the `open` incidents, and ends the page with its last member. Returns whether
+    /// the page must be stored again.
     pub(super) fn follow(
         &mut self,
         channel: Channel,
@@ -190,10 +193,10 @@ impl Page {
                 continue;
             };
             if incident.is_confirmed && !member.is_confirmed {
-                // The page may have ended at the destination after the backup was made.
+                // The incident comes from a backup. Its page may have ended since, so send it again.
                 self.delivery = None;
             }
-            // A chat has its own messages about plans.
+            // A changed action is no news in a chat, which gets separate messages about plans.
             let is_news = incident.message.title != member.message.title
                 || incident.message.related.len() > member.message.related.len()
                 || (channel != Channel::Chat && incident.message.action != member.message.action);
@@ -205,6 +208,7 @@ impl Page {
         if self.ended.is_none() && self.open_keys().next().is_none() {
             self.ended = Some(now);
             self.revision += 1;
+            // The end is a different request, so it need not wait after a rejection.
             self.was_rejected = false;
             if channel == Channel::Alertmanager {
                 self.repeats = ALERTMANAGER_END_REPEATS;
@@ -213,7 +217,9 @@ impl Page {
         has_changed
     }
 
+    /// Returns whether the destination should be sent this page now: as a new page, a change or a repeat.
     pub(super) fn is_due(&self, channel: Channel, now: UnixMillis) -> bool {
+        // A page restored from a backup is held until fresh data confirms one of its incidents.
         let is_confirmed = self.members.values().any(|member| member.ending.is_none() && member.is_confirmed);
         let awaits_confirmation = self.ended.is_none() && !is_confirmed;
         if self.is_rejected(now) || awaits_confirmation {
@@ -224,7 +230,9 @@ impl Page {
         if is_outdated && self.ended.is_some() {
             return true; // The end of a page does not wait for the interval.
         }
+        // Alertmanager forgets alerts when it restarts, so they are always repeated.
         let is_repeated = self.repeats > 0 || channel == Channel::Alertmanager;
+        // A pager shows no new message for a change, so it can be updated sooner than a chat.
         let interval =
             if is_outdated && channel != Channel::Chat { PAGER_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
         (is_outdated || is_repeated) && now.since(delivery.last) >= interval
@@ -239,6 +247,7 @@ impl Page {
         self.was_rejected && now.since(self.attempted) < REJECTED_WAIT
     }
 
+    /// Records the outcome of the request that carried `sent`, an earlier copy of this page.
     pub(super) fn finish(&mut self, channel: Channel, sent: &Self, outcome: &Outcome, now: UnixMillis) {
         self.attempted = now;
         self.was_rejected = matches!(outcome, Outcome::Rejected(_));
@@ -246,13 +255,16 @@ impl Page {
             // The incident has ended and returned while the request was in flight.
             Outcome::Delivered if sent.opened != self.opened => {}
             Outcome::Delivered => {
+                // This state had arrived before, so the request was one of the repeats.
                 if self.is_current() {
                     self.repeats = self.repeats.saturating_sub(1);
                 }
+                // Only the first message lists the warnings.
                 self.warnings.clear();
                 let first = self.delivery.map_or(now, |delivery| delivery.first);
                 self.delivery = Some(Delivery { first, last: now, revision: sent.revision });
             }
+            // The failed request may still arrive and overwrite a newer state, so later states are repeated.
             Outcome::Failed(_) if channel != Channel::Chat => {
                 self.repeats = self.repeats.max(REPEATS_AFTER_FAILURE);
             }

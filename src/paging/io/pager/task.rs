@@ -81,6 +81,7 @@ impl DeliveryTask {
         }
     }
 
+    /// Delivers until `stop` is set or its sender is dropped, and then sends what is still due.
     pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) {
         loop {
             let is_stopping = *stop.borrow_and_update() || stop.has_changed().is_err();
@@ -89,8 +90,9 @@ impl DeliveryTask {
                 lock(&self.shared).dispatcher.hurry();
             }
             self.start_requests();
-            let must_wait = self.links.iter().any(|link| Instant::now() < link.not_before);
-            if is_stopping && self.requests.is_empty() && !must_wait {
+            // A destination that is between two requests may have more to send, so stopping waits for it.
+            let is_rate_limited = self.links.iter().any(|link| Instant::now() < link.not_before);
+            if is_stopping && self.requests.is_empty() && !is_rate_limited {
                 return;
             }
             tokio::select! {
@@ -101,32 +103,39 @@ impl DeliveryTask {
         }
     }
 
-    /// Passes the open incidents to the dispatcher, and stores the state if it has changed.
+    /// Passes the sender's incidents and delivery's own to the dispatcher, calls the heartbeat, and stores
+    /// the state if it has changed.
     async fn reconcile(&mut self) {
         let now = steady_clock();
         let (changes, sender_state, delivery_state, exit) = {
             let shared = Arc::clone(&self.shared);
             let mut shared = lock(&shared);
-            let failures = self.lasting_failures(&shared);
-            let age = shared.assessed.elapsed();
-            if shared.assessment.is_working && age < HEARTBEAT_INTERVAL && failures.is_empty() {
+            let failing_destinations = self.lasting_failures(&shared);
+            let assessment_age = shared.assessed.elapsed();
+            // The heartbeat stops if a page could be missed, so that an external monitor notices.
+            if shared.assessment.is_working
+                && assessment_age < HEARTBEAT_INTERVAL
+                && failing_destinations.is_empty()
+            {
                 self.call_heartbeat();
             }
-            let assessed = now.minus(Millis::from_secs(age.as_secs()));
-            let hung = (age > MAX_ASSESSMENT_AGE).then(|| own_incidents::hung_sender(&self.sender, assessed));
+            let assessed_at = now.minus(Millis::from_secs(assessment_age.as_secs()));
+            let hung = (assessment_age > MAX_ASSESSMENT_AGE)
+                .then(|| own_incidents::hung_sender(&self.sender, assessed_at));
             let Shared { dispatcher, assessment, test, exit, unsaved, changes, stored_changes, .. } =
                 &mut *shared;
             test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
             let endings = std::mem::take(&mut assessment.endings);
             let ending = |key: &str| match endings.get(key) {
                 Some(ending) => *ending,
+                // The sender gives no reasons for delivery's own pages, which end only by recovery.
                 None if own_incidents::is_own(key) => Ending::Recovered,
                 None => Ending::Removed,
             };
             let open = assessment
                 .incidents
                 .iter()
-                .chain(&failures)
+                .chain(&failing_destinations)
                 .chain(&hung)
                 .chain(&*test)
                 .chain(&*exit)
@@ -145,6 +154,7 @@ impl DeliveryTask {
         if is_saved {
             shared.stored_changes = changes;
         }
+        // A failed save raises a warning, which keeps the time of the first failure in a row.
         let since = shared.unsaved.as_ref().map_or(now, |warning| warning.message.since);
         shared.unsaved =
             self.file.error.clone().map(|error| own_incidents::unsaved_state(&self.sender, error, since));
@@ -157,6 +167,7 @@ impl DeliveryTask {
         lasting.map(|(name, failure)| own_incidents::failing_destination(name, failure)).collect()
     }
 
+    /// Starts the next request of each destination that is not rate-limited, busy or backing off.
     fn start_requests(&mut self) {
         let now = steady_clock();
         for (index, (receiver, link)) in self.settings.receivers.iter().zip(&self.links).enumerate() {
@@ -177,16 +188,19 @@ impl DeliveryTask {
         }
     }
 
+    /// Records a response in the destination's circuit breaker and in the dispatcher.
     fn finish(&mut self, Finished { index, attempt, sent, response }: Finished) {
         let destination = &self.settings.receivers[index].destination;
         let mut shared = lock(&self.shared);
         match &response.outcome {
             Outcome::Delivered => {
-                if attempt.record_success() {
+                let has_recovered = attempt.record_success();
+                if has_recovered {
                     tracing::info!(target: LOG_TARGET, destination = destination.name, "delivery works again");
                 }
             }
             Outcome::Failed(error) | Outcome::Rejected(error) => {
+                // Log only the first failure of an outage.
                 if !self.links[index].breaker.is_down() {
                     tracing::warn!(target: LOG_TARGET, destination = destination.name, error, "cannot deliver; retrying");
                 }
@@ -198,13 +212,14 @@ impl DeliveryTask {
         shared.changes += 1;
     }
 
+    /// Calls the heartbeat URL in the background, at most once in [`HEARTBEAT_INTERVAL`].
     fn call_heartbeat(&mut self) {
         let Some(address) = self.settings.heartbeat.clone() else { return };
         if Instant::now() < self.next_heartbeat {
             return;
         }
         self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-        // The previous call has timed out by now.
+        // Remove the previous call from the set. It has finished or timed out by now.
         self.heartbeats.try_join_next();
         let client = self.client.clone();
         self.heartbeats.spawn(async move {
