@@ -136,6 +136,29 @@ struct ExecCommandConfig {
     timeout: Duration,
 }
 
+/// The reason why an actuator's placeholders do not fit the target name patterns of its table.
+#[derive(Debug, thiserror::Error)]
+enum PlaceholderError {
+    #[error("{{target.{name}}} has no value, because the pattern {pattern} has no {{{name}}}")]
+    Undefined { name: String, pattern: TargetPattern },
+    #[error(
+        "these targets would all change the same resource: make the resource depend on the target, \
+         with {{target}} (the full target name) or {{target.NAME}} (the part of the name that {{NAME}} \
+         matches in `id`)"
+    )]
+    SharedResource,
+}
+
+/// The reason why the `kubernetes` key of an `[[engine.target]]` table is invalid.
+#[derive(Debug, thiserror::Error)]
+enum KubernetesKeyError {
+    #[error("this target's engine needs `kubernetes = {{}}`, or `kubernetes = {{ kubeconfig = ... }}`")]
+    NoCluster,
+    /// `example` is `object` with its placeholders filled in. The message quotes what the user wrote.
+    #[error("{}", error.to_string().replace(example, object))]
+    InvalidName { error: quorate_engines::kubernetes::ResourceNameError, example: String, object: String },
+}
+
 impl AgentFile {
     #[must_use]
     pub fn is_config_file(path: &Path) -> bool {
@@ -229,31 +252,24 @@ impl TargetSelector {
     /// Checks that each target name pattern defines every `{target.NAME}` placeholder in `parts`. Also checks
     /// that an actuator for several targets uses some target placeholder, because it would otherwise apply
     /// all of their plans to the same resource.
-    fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
+    fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), PlaceholderError> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
             if !id.has_placeholder(part) {
-                return Err(format!(
-                    "{{target.{part}}} has no value, because the pattern {id} has no {{{part}}}"
-                ));
+                return Err(PlaceholderError::Undefined { name: (*part).to_owned(), pattern: id.clone() });
             }
         }
         let is_one = matches!(&self.ids[..], [id] if id.literal_target().is_some());
         if is_one || uses_name || !parts.is_empty() {
             return Ok(());
         }
-        Err("these targets would all change the same resource: make the resource depend on the target, \
-             with {target} (the full target name) or {target.NAME} (the part of the name that {NAME} \
-             matches in `id`)"
-            .to_owned())
+        Err(PlaceholderError::SharedResource)
     }
 }
 
 /// Checks a `kubernetes` key as far as possible without a target.
-fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), String> {
+fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), KubernetesKeyError> {
     if !has_cluster {
-        return Err(
-            "this target's engine needs `kubernetes = {}`, or `kubernetes = { kubeconfig = ... }`".to_owned()
-        );
+        return Err(KubernetesKeyError::NoCluster);
     }
     // `{target}` can contain slashes, and so can stand for several parts.
     if object.contains("{target}") {
@@ -261,7 +277,10 @@ fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), String
     }
     let parts = object.split('/').map(|part| if part.contains("{target.") { "deployment" } else { part });
     let example = parts.collect::<Vec<_>>().join("/");
-    example.parse::<KubernetesResource>().map(drop).map_err(|why| why.to_string().replace(&example, object))
+    match example.parse::<KubernetesResource>() {
+        Ok(_) => Ok(()),
+        Err(error) => Err(KubernetesKeyError::InvalidName { error, example, object: object.to_owned() }),
+    }
 }
 
 struct AgentFileValidator<'a> {
@@ -464,7 +483,7 @@ impl AgentFileValidator<'_> {
                 .error(timeout.span(), "`command_timeout` is set, but this table has no `command`"));
         }
         if let Some(object) = table.kubernetes {
-            check_kubernetes_object(&object, has_kubernetes).map_err(|why| wrong(&why))?;
+            check_kubernetes_object(&object, has_kubernetes).map_err(|why| wrong(&why.to_string()))?;
             texts.push(object.clone());
             ways.push(ActuatorConfig::Kubernetes(object));
         }
@@ -479,7 +498,7 @@ impl AgentFileValidator<'_> {
         if !texts.is_empty() {
             let parts: Vec<&str> = texts.iter().flat_map(|text| placeholder_names(text)).collect();
             let uses_name = texts.iter().any(|text| text.contains("{target}"));
-            cover.check_placeholders(&parts, uses_name).map_err(|why| wrong(&why))?;
+            cover.check_placeholders(&parts, uses_name).map_err(|why| wrong(&why.to_string()))?;
         }
         Ok((cover, through))
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    ActuatorConfig, AgentFile, EngineConfig, ExecCommandConfig, TargetSelector,
+    ActuatorConfig, AgentFile, EngineConfig, ExecCommandConfig, PlaceholderError, TargetSelector,
     pattern::{NameCaptures, fill_placeholders, placeholder_names},
 };
 use crate::{
@@ -80,7 +80,7 @@ enum SetupError {
     HttpFile(#[from] ConfigError),
     /// The placeholders of a request file do not fit the table's target name patterns.
     #[error("{}: {why}", path.display())]
-    Placeholders { path: PathBuf, why: String },
+    Placeholders { path: PathBuf, why: PlaceholderError },
     #[error(transparent)]
     ResourceName(#[from] ResourceNameError),
     #[error(
@@ -190,7 +190,7 @@ fn open_engine(
                 let file = HttpFile::read(path)?;
                 let labels: Vec<&str> = file.target_label_names().collect();
                 if let Err(why) = selector.check_placeholders(&labels, file.is_target_independent()) {
-                    return Err(SetupError::Placeholders { path: path.clone(), why: why.to_string() });
+                    return Err(SetupError::Placeholders { path: path.clone(), why });
                 }
                 ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
             }
