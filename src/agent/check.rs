@@ -46,8 +46,10 @@ pub async fn check_agent(
     };
     let binding =
         Binding { key: settings.key.public().id(), owners: targets.owners().or(saved_owners), scope };
+
     let mut reads = Vec::new();
     for (target, (shard, entry)) in &listed {
+        // The agent's settings do not select this target if they have no actuator for it.
         let Some(actuator) = targets.actuator_with_labels(target, &entry.labels) else {
             results.extend(binding.check_unselected(target, entry));
             continue;
@@ -70,6 +72,7 @@ pub async fn check_agent(
             }
         }
     }
+
     if matches!(scope, CheckScope::Fleet) {
         results.extend(binding.check_patterns(settings, &targets.listers()).await);
     }
@@ -78,7 +81,8 @@ pub async fn check_agent(
     results
 }
 
-/// Returns the roots and the owners that the agent would trust at its next start.
+/// Returns the roots and the owners that the agent would trust at its next start. Adds a failure to `results`
+/// if the directory would keep the agent from running.
 fn check_state_directory(
     settings: &FleetSettings,
     scope: &CheckScope,
@@ -99,6 +103,7 @@ fn check_state_directory(
         Err(error) => {
             let next = "check --state-dir or `state_dir`, and run the check as the agent's user";
             results.push(failed(&error_chain(&error), next));
+            // The remaining checks can still run with the pinned root.
             (Roots::new(settings.root.clone()), None)
         }
     }
@@ -112,6 +117,7 @@ fn check_selection(
     results: &mut Vec<CheckResult>,
 ) {
     let next = "compare the name with the targets that `quorate status --details` lists";
+    // Every selected target has a binding result, which is skipped if the target is another owner's.
     let is_selected =
         |result: &CheckResult| result.check == CheckKind::Binding && result.outcome != CheckOutcome::Skipped;
     if !results.iter().any(is_selected) {
@@ -142,6 +148,8 @@ struct Binding<'a> {
 }
 
 impl Binding<'_> {
+    /// Checks that the target belongs to an owner that the agent serves, is in the expected shard, and has
+    /// the agent's key bound to it.
     fn check(&self, target: &TargetId, shard: Shard, entry: &RosterEntry) -> CheckResult {
         let failed = |detail: &str, next: &str| CheckResult::failed(CheckKind::Binding, target, detail, next);
         let key = self.key;
@@ -171,7 +179,8 @@ impl Binding<'_> {
         }
     }
 
-    /// Checks the key of each pattern that the agent's engines serve, and lists the objects of those that it is bound to.
+    /// For each pattern that the agent's key is bound to, checks that an engine lists its objects. Reports a
+    /// pattern that the agent could serve, but that lacks its key.
     async fn check_patterns(&self, settings: &FleetSettings, listers: &[EngineLister]) -> Vec<CheckResult> {
         let mut results = Vec::new();
         for pattern in settings.replicas.fetch_patterns().await.unwrap_or_default() {

@@ -191,6 +191,8 @@ impl AgentContext {
             attacks += u64::from(kind.is_sign_of_attack());
             let count =
                 self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner).record_fault(replica, *kind);
+            // Only the 1st, 2nd, 4th, 8th (and so on) occurrence has a count, so that a replica cannot flood
+            // the log.
             if let Some(count) = count {
                 let event = AgentEvent::ReplicaFault {
                     replica: replica.to_string(),
@@ -222,6 +224,7 @@ impl AgentContext {
         let _write = self.write_permits.acquire().await;
         let (path, bytes) = match self.scope {
             AgentScope::One => (self.paths.single_target_state_path(), state.to_bytes()),
+            // A fleet agent saves each shard's head once, and not in every target's file.
             AgentScope::Many => (self.paths.target_state_path(target), state.to_bytes_without_head()),
         };
         let written = tokio::task::spawn_blocking(move || write_checksummed(&path, &bytes)).await;
@@ -243,7 +246,9 @@ impl AgentContext {
         saved
     }
 
+    /// Saves the proof that halts the agent, and a copy of each conflicting document for the operator.
     fn save_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
+        // A single-target agent keeps the proof in its state file instead.
         if self.scope == AgentScope::Many {
             self.paths.save_contradiction(proof)?;
         }

@@ -95,13 +95,14 @@ impl EngineLimiter {
 
     /// Waits until the rate limit allows the next periodic read of a target's state, then acquires a permit.
     pub(crate) async fn acquire_for_periodic_read(&self) -> EnginePermit {
+        // The lock is held while waiting, so that readers start one after another.
         let mut next_read = self.next_read.lock().await;
         if let Some(at) = *next_read {
             tokio::time::sleep_until(at).await;
         }
-        let turn = self.acquire_permit(Priority::Low).await;
+        let permit = self.acquire_permit(Priority::Low).await;
         *next_read = Some(Instant::now() + self.read_interval);
-        turn
+        permit
     }
 
     /// Acquires a permit for a read by `quorate agent check`. The default rate does not apply, because it
@@ -124,17 +125,19 @@ impl EngineLimiter {
 
     /// Acquires a permit. Waiters are served in FIFO order, except while the concurrency is reduced.
     pub(crate) async fn acquire_permit(&self, priority: Priority) -> EnginePermit {
-        let low = match priority {
+        // A low-priority request needs a second permit, of which there are only half as many.
+        let low_priority_permit = match priority {
             Priority::Low => Some(acquire(&self.low_priority_permits).await),
             Priority::Normal => None,
         };
         let permit = acquire(&self.permits).await;
         let slot = self.window.enter(priority == Priority::Low).await;
+        // Honor the engine's latest `Retry-After`.
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(until) = paused_until {
             tokio::time::sleep_until(until).await;
         }
-        EnginePermit { _slot: slot, _permits: (permit, low) }
+        EnginePermit { _slot: slot, _permits: (permit, low_priority_permit) }
     }
 
     /// Returns whether the request timed out, in which case the engine may still execute it.
@@ -167,6 +170,7 @@ impl EngineLimiter {
         } = error
         {
             let mut until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+            // A shorter `Retry-After` must not end an earlier pause.
             *until = (*until).max(Some(Instant::now() + MAX_RETRY_AFTER.min(*pause)));
         }
     }

@@ -257,6 +257,7 @@ fn write_serving_summary(
     write!(f, "serving {targets} of {} targets", targets + others)?;
     match unmatched {
         [] => Ok(()),
+        // Four or more patterns are abbreviated.
         [first, second, _, _, ..] => {
             write!(f, "; no target matches {first}, {second} and {} more patterns", unmatched.len() - 2)
         }

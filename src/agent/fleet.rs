@@ -68,7 +68,7 @@ impl FleetAgent {
             envelopes_folder: envelopes_dir,
         } = settings;
         let directory = AgentStateDir::open(&state_directory, &root)?;
-        let settings = AgentContextSettings {
+        let context_settings = AgentContextSettings {
             scope: AgentScope::Many,
             status: AgentStatusHandle::new(None, replicas.required_responses(), replicas.watch_endpoints()),
             event_sink: AgentEventSink::ByTarget(events),
@@ -79,7 +79,7 @@ impl FleetAgent {
             clock_tolerance,
             envelopes_dir,
         };
-        let context = Arc::new(AgentContext::new(settings, &directory));
+        let context = Arc::new(AgentContext::new(context_settings, &directory));
         let marks = directory.read_high_water_marks()?;
         Ok(Self { follower: HeadFollower::new(context, directory, HeadSubscription::All, marks) })
     }
@@ -114,6 +114,7 @@ impl FleetAgent {
     ) -> Result<(), AgentError> {
         let context = Arc::clone(self.follower.context());
         let listers = context.listers.get_or_init(|| targets.listers());
+        // Members wait for the agent's own list of their pattern. A simulated agent lists nothing.
         if !listers.is_empty() && !context.is_simulated.load(Relaxed) {
             context.own_lists.start(context.paths.read_missing_members());
         }
@@ -121,7 +122,7 @@ impl FleetAgent {
         let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;
         tokio::select! {
             biased;
-            ended = Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)) => ended,
+            result = Box::pin(supervise(self.follower, |exited| assignment.update(exited), stop)) => result,
             never = listing, if !context.is_simulated.load(Relaxed) => never,
         }
     }

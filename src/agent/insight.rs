@@ -100,37 +100,40 @@ impl AgentStatusHandle {
 
     pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
         let mut targets = self.lock_targets();
-        let (line, _) = targets.entry(target.clone()).or_default();
+        let (target_status, _) = targets.entry(target.clone()).or_default();
         if let AgentEvent::Applied { seq, .. } | AgentEvent::AlreadyThere { seq, .. } = event {
-            line.plan = *seq;
+            target_status.plan = *seq;
         } else if let AgentEvent::Idle { why } = event {
-            line.idle = Some(why.clone());
+            target_status.idle = Some(why.clone());
         } else if let AgentEvent::NotServed { error } = event {
-            line.trouble = Some(error.clone());
+            target_status.trouble = Some(error.clone());
         }
     }
 
+    /// Returns a snapshot of the agent's readiness, its dependencies and its targets.
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
         let mut targets = BTreeMap::new();
         let mut engines = BTreeMap::<String, DependencyStatus>::new();
-        let known = self.lock_targets().clone();
-        for (name, (mut line, dependency)) in known {
+        let snapshot = self.lock_targets().clone();
+        for (name, (mut target_status, dependency)) in snapshot {
+            // Each target has its own circuit breaker. They are merged into one status for each engine.
             if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
-                line.trouble = line.trouble.or_else(|| error_if_down(&dependency));
+                target_status.trouble = target_status.trouble.or_else(|| error_if_down(&dependency));
                 engines
                     .entry(dependency.name.clone())
                     .and_modify(|engine| merge_into_engine(engine, &dependency))
                     .or_insert(dependency);
             }
-            targets.insert(name, line);
+            targets.insert(name, target_status);
         }
+
         let replicas: Vec<SharedCircuitBreaker> = replicas.borrow().breakers().cloned().collect();
-        let answering = replicas.iter().filter(|replica| !replica.is_down()).count();
+        let responding = replicas.iter().filter(|replica| !replica.is_down()).count();
         let mut reasons = Vec::new();
-        if answering < *needed {
-            reasons.push(format!("{answering} replicas are responding, {needed} are needed"));
+        if responding < *needed {
+            reasons.push(format!("{responding} replicas are responding, {needed} are needed"));
         }
         if targets.is_empty() {
             reasons.push("no head has listed any of the agent's targets yet".to_owned());
@@ -147,7 +150,7 @@ impl AgentStatusHandle {
             target: target.clone(),
             ready: reasons.is_empty(),
             reasons,
-            plan: targets.values().map(|line| line.plan).max().unwrap_or_default(),
+            plan: targets.values().map(|target_status| target_status.plan).max().unwrap_or_default(),
             idle: target.as_ref().and_then(|target| targets.get(target)?.idle.clone()),
             edges: replicas.iter().map(SharedCircuitBreaker::status).chain(engines.into_values()).collect(),
             targets,
@@ -219,7 +222,8 @@ struct AgentMetricsCollector {
 impl Collector for AgentMetricsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let status = self.agent.status();
-        let failing = status.targets.values().filter(|line| line.trouble.is_some()).count();
+        let failing_targets =
+            status.targets.values().filter(|target_status| target_status.trouble.is_some()).count();
         for (name, help, value) in [
             (
                 "agent_ready",
@@ -236,7 +240,11 @@ impl Collector for AgentMetricsCollector {
                 "Number of targets that the agent is responsible for",
                 status.targets.len() as u64,
             ),
-            ("agent_targets_failing", "Number of targets that cannot be read or served", failing as u64),
+            (
+                "agent_targets_failing",
+                "Number of targets that cannot be read or served",
+                failing_targets as u64,
+            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;

@@ -37,8 +37,8 @@ pub struct EngineLister {
     pub(crate) selectors: Vec<TargetSelector>,
 }
 
-/// Returns the part of an engine that one request lists: the pattern's base, and in Kubernetes its namespace.
-/// Patterns with the same scope share the result.
+/// Returns the part of an engine that one request lists: the first two segments of the pattern's name (its
+/// base), and in Kubernetes the namespace that follows them. Patterns with the same scope share the result.
 pub(crate) fn listing_scope(name: &str, engine: EngineKind) -> (&str, Option<&str>) {
     let base = base_of(name);
     if engine != EngineKind::Kubernetes {
@@ -87,8 +87,10 @@ impl EngineLister {
         };
         let mut warnings = Vec::new();
         let listed = self.client.list(&scope, &mut warnings).await;
+        // The scope selects one kind of object, so there is at most one listing.
         let listing = listed?.pop().ok_or(ListingError::UnknownKind)?;
-        // Nobody checks by hand, so a workload that an autoscaler may own must not become a target.
+        // A warning means that the autoscalers could not be read. Nobody reviews this list, so it is refused,
+        // or a workload that an autoscaler owns could become a target. The advice after `;` is left out.
         match warnings.first().and_then(|warning| warning.split(';').next()) {
             Some(problem) => Err(ListingError::UnknownAutoscalers(problem.to_owned())),
             None => Ok(listing.found),

@@ -57,6 +57,7 @@ pub(crate) async fn report_objects(
     listers: &[EngineLister],
     owners: Option<BTreeSet<String>>,
 ) -> ! {
+    // One reporter for each engine, and one (`None`) that warns about patterns that no engine serves.
     let engines = (0..listers.len()).map(Some).chain([None]);
     let reporter = |engine| ObjectReporter {
         context,
@@ -95,38 +96,43 @@ impl ObjectReporter<'_> {
     /// Sends one list for each of the engine's patterns. Returns `None` if the next round should start early.
     async fn send_lists(&mut self) -> Option<()> {
         let context = self.context;
-        let known = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
-        let served = context.replicas.fetch_patterns().await;
-        let is_connected = served.is_some();
-        // The workers need the lists during an outage too, and as soon as it ends.
-        let all_patterns = match served {
+        let targets = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
+        let fetched = context.replicas.fetch_patterns().await;
+        let is_connected = fetched.is_some();
+        // During an outage of the replicas, keep listing the last known patterns, because the workers need
+        // the lists too.
+        let all_patterns = match fetched {
             Some(patterns) => patterns,
             None if self.patterns.is_empty() => return None,
             None => self.patterns.clone(),
         };
         self.patterns.clone_from(&all_patterns);
+
         let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
         let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
-        let mut by_listing: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
+        let mut by_scope: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
         for pattern in all_patterns.iter().filter(is_own) {
             let engine = self.listers.iter().position(|lister| lister.serves(pattern));
+            // Another reporter handles this pattern.
             if engine != self.engine {
                 continue;
             }
             match engine {
                 Some(lister) => {
                     let scope = listing_scope(&pattern.names.target, pattern.objects.into());
-                    by_listing.entry((lister, scope)).or_default().push(pattern);
+                    by_scope.entry((lister, scope)).or_default().push(pattern);
                 }
-                // Another agent may share the key, and an error from this one would replace its list.
+                // No engine serves the pattern. Only warn: another agent may share the key, and an error from
+                // this one would replace its list.
                 None => {
                     context.own_lists.record(&pattern.names.target, None, context.stopwatch.elapsed());
                     self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await;
                 }
             }
         }
-        let sending = by_listing.into_iter().map(|((lister, _), patterns)| {
-            list_and_send(context, &self.listers[lister], patterns, &all_patterns, &known)
+
+        let sending = by_scope.into_iter().map(|((lister, _), patterns)| {
+            list_and_send(context, &self.listers[lister], patterns, &all_patterns, &targets)
         });
         let mut are_all_sent = true;
         for (list, is_sent) in join_all(sending).await.into_iter().flatten() {
@@ -137,6 +143,8 @@ impl ObjectReporter<'_> {
         (are_all_sent || !is_connected).then_some(())
     }
 
+    /// Warns about a pattern's listing error unless it is the same as last time. `None` means that the
+    /// listing succeeded.
     async fn log_new_error(&mut self, pattern: &str, error: Option<String>) {
         let earlier = self.errors.remove(pattern);
         let Some(error) = error else { return };
@@ -169,6 +177,7 @@ async fn list_and_send(
             }
             Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
+        // Save which members are missing, so that a restarted agent still leaves them alone.
         let missing_if_changed =
             context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed());
         if let Some(missing) = missing_if_changed

@@ -17,7 +17,7 @@ use quorate_types::{CycleNumber, TargetId};
 /// The latest observed state of each target that the agent is able to act on.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
-    newest: Mutex<LatestObservations>,
+    latest: Mutex<LatestObservations>,
     pub(crate) changed: Notify,
 }
 
@@ -44,33 +44,39 @@ pub(crate) enum FailedStep {
 }
 
 impl Observations {
+    /// Stores a target's observed state, and has it sent at once if it is new. A successful read also clears
+    /// a read error.
     pub(crate) fn record(&self, target: &TargetId, observation: TargetObservation) {
-        let mut newest = self.lock();
+        let mut latest = self.lock();
         let is_readable = observation.found != TargetReadResult::Unreadable;
-        if is_readable && newest.has_error_in(target, FailedStep::Read) {
-            newest.errors.remove(target);
+        if is_readable && latest.has_error_in(target, FailedStep::Read) {
+            latest.errors.remove(target);
         }
-        let before = newest.all.insert(target.clone(), observation);
-        let is_same =
-            |before: TargetObservation| before.seq == observation.seq && before.found == observation.found;
-        // After a plan, the receipt already reports the change.
-        if before.is_none_or(|before| !is_same(before) && observation.found != TargetReadResult::Served) {
-            newest.unsent.insert(target.clone());
+        let previous = latest.all.insert(target.clone(), observation);
+        let is_same = |previous: TargetObservation| {
+            previous.seq == observation.seq && previous.found == observation.found
+        };
+        // `Served` is recorded after a plan, whose receipt already reports the change.
+        if previous.is_none_or(|previous| !is_same(previous) && observation.found != TargetReadResult::Served)
+        {
+            latest.unsent.insert(target.clone());
             self.changed.notify_one();
         }
     }
 
     /// Reports an engine's error to the replicas, until the failed step succeeds or a later plan is finished.
     pub(crate) fn record_error(&self, target: &TargetId, step: FailedStep, error: EngineError) {
-        let mut newest = self.lock();
-        // The next good read would delete the reason why a change failed.
-        if step == FailedStep::Read && newest.has_error_in(target, FailedStep::Change) {
+        let mut latest = self.lock();
+        // A read error must not replace the reason why a change failed, because the next good read would
+        // clear it.
+        if step == FailedStep::Read && latest.has_error_in(target, FailedStep::Change) {
             return;
         }
         let seq = error.seq;
-        let previous = newest.errors.insert(target.clone(), (step, error));
+        let previous = latest.errors.insert(target.clone(), (step, error));
+        // Only a plan's first error is sent at once. Later ones wait for the periodic report.
         if previous.is_none_or(|(_, before)| before.seq != seq) {
-            newest.has_unsent_error = true;
+            latest.has_unsent_error = true;
             self.changed.notify_one();
         }
     }
@@ -90,6 +96,6 @@ impl Observations {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, LatestObservations> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

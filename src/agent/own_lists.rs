@@ -30,8 +30,8 @@ impl OwnLists {
         *self.lock() = Some(Attempts { times: BTreeMap::new(), missing });
     }
 
-    /// Records an attempt, with the list that it produced, if any. A failed one blocks no further member. Returns the
-    /// missing members if they have changed.
+    /// Records an attempt to list a pattern, with the list that it produced, if any. Returns the missing
+    /// members of all patterns if they have changed, so that the caller can save them.
     pub(crate) fn record(
         &self,
         pattern: &str,
@@ -41,6 +41,7 @@ impl OwnLists {
         let mut attempts = self.lock();
         let Attempts { times, missing } = attempts.as_mut()?;
         times.insert(pattern.to_owned(), now);
+        // A failed or empty list does not show that any member is gone, so the earlier result stays.
         let complete = list.filter(|list| list.error.is_none() && list.listed > 0)?;
         let earlier = missing.remove(pattern).unwrap_or_default();
         if !complete.missing.is_empty() {

@@ -219,14 +219,16 @@ impl HeadPollRequest {
         self.after.get(&shard).copied().unwrap_or(HeadNumber::ZERO)
     }
 
+    /// Returns the path with its query, the headers and the response limits of this request.
     fn to_http_request(&self) -> (String, HeaderMap, ResponseLimits) {
-        let (query, headers, heads) = match &self.shards {
+        let (query, headers, max_heads) = match &self.shards {
             RequestedShards::Of { target, shard } => (
                 format!("shard={shard}&after={}&", self.known_head_number(*shard)),
                 vec![(TARGET_HEADER, target.to_string())],
                 1,
             ),
             RequestedShards::First { agent, count } => {
+                // The header lists the known head number of each shard, in order.
                 let after: Vec<String> =
                     (0..*count).map(|shard| self.known_head_number(Shard::new(shard)).to_string()).collect();
                 let headers = vec![(AGENT_HEADER, agent.to_string()), (HEADS_HEADER, after.join(","))];
@@ -242,8 +244,8 @@ impl HeadPollRequest {
         });
         let timeout = Duration::from_secs(self.wait_seconds) + RESPONSE_TIMEOUT;
         // The extra envelope allows for the JSON around the heads.
-        let bounds = ResponseLimits { timeout, body_bytes: (heads + 1) * MAX_ENVELOPE_BYTES };
-        (format!("/v1/heads?{query}wait={}", self.wait_seconds), headers.collect(), bounds)
+        let limits = ResponseLimits { timeout, body_bytes: (max_heads + 1) * MAX_ENVELOPE_BYTES };
+        (format!("/v1/heads?{query}wait={}", self.wait_seconds), headers.collect(), limits)
     }
 }
 
@@ -267,11 +269,12 @@ struct HeadPollResponse {
 }
 
 impl PendingHeadRequests {
+    /// Waits for the next response. Returns `None` if no request is in flight.
     async fn next(&mut self) -> Option<HeadPollResponse> {
         match self.responses.join_next().await? {
-            Ok(answer) => {
-                self.in_flight.remove(&answer.peer.address);
-                Some(answer)
+            Ok(response) => {
+                self.in_flight.remove(&response.peer.address);
+                Some(response)
             }
             // A task panicked or was aborted, which should never happen. Its replica is unknown, so reset all
             // requests.
@@ -358,19 +361,21 @@ impl AgentReplicaClient {
             let url = format!("{}{path}", peer.address);
             let body = body.cloned();
             Some(async move {
-                let answer = match body {
+                let response = match body {
                     Some(body) => client.post(&url, "application/json", body, limits).await,
                     None => client.get(&url, limits).await,
                 };
-                record_attempt_outcome(attempt, &answer);
-                answer.map_err(|error| ResponseFault::from_http_error(&error))
+                record_attempt_outcome(attempt, &response);
+                response.map_err(|error| ResponseFault::from_http_error(&error))
             })
         }))
     }
 
-    fn finish_round(&self, asked: HttpRound) {
+    /// Ends a round early. Its open requests run to completion if they have their own circuit breakers, and
+    /// are cancelled otherwise.
+    fn finish_round(&self, responses: HttpRound) {
         if self.has_separate_breakers {
-            asked.detach();
+            responses.detach();
         }
     }
 
@@ -400,6 +405,7 @@ impl AgentReplicaClient {
     /// Switches to the committee of this root. The number of required responses is capped at the number of
     /// addresses.
     pub(crate) fn follow_root(&self, root: &VerifiedRoot) {
+        // Addresses that the operator configured stay, and so do the current ones if the root has none.
         let urls = if self.is_from_root { pin_replicas(&self.client, root) } else { Vec::new() };
         if !urls.is_empty() {
             let addresses = Vec::from_iter(urls.into_iter().map(Arc::from));
@@ -418,8 +424,8 @@ impl AgentReplicaClient {
     /// Fetches the successor of `newest`, if enough replicas serve it.
     pub(crate) async fn fetch_next_root(&self, newest: &VerifiedRoot) -> Option<VerifiedRoot> {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.ask(&self.endpoints().heads, &successor_path(newest), None, limits);
-        agree_on_successor(&mut asked, newest, Agreement::one_honest(newest)).await
+        let mut responses = self.ask(&self.endpoints().heads, &successor_path(newest), None, limits);
+        agree_on_successor(&mut responses, newest, Agreement::one_honest(newest)).await
     }
 
     /// Requests all heads from each replica once, regardless of backoff, and returns the responses by address.
@@ -452,29 +458,31 @@ impl AgentReplicaClient {
     /// request that the response answers.
     pub(crate) async fn poll_heads<T>(
         &self,
-        questions: &mut PendingHeadRequests,
-        question: &Arc<HeadPollRequest>,
+        pending: &mut PendingHeadRequests,
+        current_request: &Arc<HeadPollRequest>,
         mut admit: impl FnMut(&[Envelope], &HeadPollRequest) -> HeadValidation<T>,
     ) -> RequestRoundResult<T> {
         // Cancel requests for other shards, because their responses must not count for these.
-        if questions.shards.as_ref() != Some(&question.shards) {
-            questions.responses.shutdown().await;
-            *questions = PendingHeadRequests {
-                shards: Some(question.shards.clone()),
+        if pending.shards.as_ref() != Some(&current_request.shards) {
+            pending.responses.shutdown().await;
+            *pending = PendingHeadRequests {
+                shards: Some(current_request.shards.clone()),
                 ..PendingHeadRequests::default()
             };
         }
         for peer in &self.endpoints().heads {
-            self.send_head_request(questions, peer, question);
+            self.send_head_request(pending, peer, current_request);
         }
         let mut round = RequestRoundResult::default();
         while round.answered < self.required_responses()
-            && let Some(HeadPollResponse { peer, has_recovered, request, response }) = questions.next().await
+            && let Some(HeadPollResponse { peer, has_recovered, request, response }) = pending.next().await
         {
+            // If one replica is back, the outage may be over, so retry the others without waiting for their
+            // backoff.
             if has_recovered {
                 for other in self.endpoints().heads.iter().filter(|other| other.address != peer.address) {
                     other.breaker.end_backoff();
-                    self.send_head_request(questions, other, question);
+                    self.send_head_request(pending, other, current_request);
                 }
             }
             let replica = Arc::clone(&peer.address);
@@ -488,8 +496,8 @@ impl AgentReplicaClient {
                     round.accepted.push(head);
                 }
                 // This response belongs to an earlier round, so send the current round's request now.
-                Ok(HeadValidation::NoNews) if request.after != question.after => {
-                    self.send_head_request(questions, &peer, question);
+                Ok(HeadValidation::NoNews) if request.after != current_request.after => {
+                    self.send_head_request(pending, &peer, current_request);
                 }
                 Ok(HeadValidation::NoNews) => round.answered += 1,
                 Ok(HeadValidation::Old(fault)) => {
@@ -506,28 +514,28 @@ impl AgentReplicaClient {
     /// in backoff.
     fn send_head_request(
         &self,
-        questions: &mut PendingHeadRequests,
+        pending: &mut PendingHeadRequests,
         peer: &ReplicaEndpoint,
-        question: &Arc<HeadPollRequest>,
+        current_request: &Arc<HeadPollRequest>,
     ) {
-        if questions.in_flight.contains(&peer.address) {
+        if pending.in_flight.contains(&peer.address) {
             return;
         }
         let Some(attempt) = peer.breaker.try_start() else { return };
-        questions.in_flight.insert(Arc::clone(&peer.address));
+        pending.in_flight.insert(Arc::clone(&peer.address));
         let client = self.client.clone();
         let peer = peer.clone();
-        let request = Arc::clone(question);
-        let (path, headers, bounds) = question.to_http_request();
+        let request = Arc::clone(current_request);
+        let (path, headers, limits) = current_request.to_http_request();
         let url = format!("{}{path}", peer.address);
-        questions.responses.spawn(async move {
-            let answer = client.send(Method::GET, &url, headers, Bytes::new(), bounds).await;
-            let has_recovered = record_attempt_outcome(attempt, &answer);
+        pending.responses.spawn(async move {
+            let response = client.send(Method::GET, &url, headers, Bytes::new(), limits).await;
+            let has_recovered = record_attempt_outcome(attempt, &response);
             HeadPollResponse {
                 peer,
                 has_recovered,
                 request,
-                response: answer.map_err(|error| ResponseFault::from_http_error(&error)),
+                response: response.map_err(|error| ResponseFault::from_http_error(&error)),
             }
         });
     }
@@ -544,16 +552,16 @@ impl AgentReplicaClient {
         let after = seq.previous().unwrap_or_default();
         let path = format!("/v1/plans?target={target}&after={after}&wait={PLAN_WAIT_SECONDS}");
         let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + RESPONSE_TIMEOUT;
-        let _turn = self.plan_permits.acquire().await;
+        let _permit = self.plan_permits.acquire().await;
         let peers = &self.endpoints().plans;
-        let mut asked =
+        let mut responses =
             self.ask(peers, &path, None, ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES });
         let mut round = RequestRoundResult::default();
         while round.accepted.is_empty()
-            && let Some((index, answer)) = asked.next().await
+            && let Some((index, response)) = responses.next().await
         {
             let address = Arc::clone(&peers[index].address);
-            let plans = match answer.as_ref().map_err(Clone::clone).and_then(parse_response::<Plans>) {
+            let plans = match response.as_ref().map_err(Clone::clone).and_then(parse_response::<Plans>) {
                 Ok(Plans { plans }) => plans,
                 Err(fault) => {
                     round.faults.push((address, fault));
@@ -565,6 +573,7 @@ impl AgentReplicaClient {
             match wanted.map(|plan| verify(&plan.to_json())) {
                 Some(Ok(plan)) => round.accepted.push(plan),
                 Some(Err(fault)) => round.faults.push((address, fault)),
+                // An honest replica may lag behind, but it never sends other plans instead.
                 None if plans.is_empty() => {
                     let why = format_args!("the replica does not have plan {seq}");
                     round.faults.push((address, ResponseFault::new(ResponseFaultKind::NoPlan, why)));
@@ -575,7 +584,7 @@ impl AgentReplicaClient {
                 }
             }
         }
-        self.finish_round(asked);
+        self.finish_round(responses);
         round
     }
 }
@@ -598,19 +607,19 @@ impl<T> Default for RequestRoundResult<T> {
 }
 
 fn parse_response<T: serde::de::DeserializeOwned + Serialize>(
-    answer: &HttpResponse,
+    response: &HttpResponse,
 ) -> Result<T, ResponseFault> {
-    if answer.status == StatusCode::OK {
-        from_strict_json(&answer.body)
+    if response.status == StatusCode::OK {
+        from_strict_json(&response.body)
             .map_err(|error| ResponseFault::new(ResponseFaultKind::Malformed, error))
     } else {
-        Err(fault_from_http_status(answer))
+        Err(fault_from_http_status(response))
     }
 }
 
-fn fault_from_http_status(answer: &HttpResponse) -> ResponseFault {
-    let text = String::from_utf8_lossy(&answer.body);
-    ResponseFault::new(ResponseFaultKind::Status, format_args!("{}: {text}", answer.status))
+fn fault_from_http_status(response: &HttpResponse) -> ResponseFault {
+    let text = String::from_utf8_lossy(&response.body);
+    ResponseFault::new(ResponseFaultKind::Status, format_args!("{}: {text}", response.status))
 }
 
 #[cfg(test)]

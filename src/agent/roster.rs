@@ -40,9 +40,11 @@ pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentE
         task.failures = if has_failed { task.failures + 1 } else { 0 };
         task.emit_warnings().await?;
         if has_failed {
+            // The backoff grows linearly, up to a limit.
             tokio::time::sleep(MIN_POLL_INTERVAL * task.failures.min(FAILURES_BEFORE_WARNING)).await;
         } else {
-            // Without digests, a change of `stale_after` must be noticed before the next head is due.
+            // Wake up even without a new head. If heads have no roster digest, only the roster shows a new
+            // `stale_after`, which must be known before the next head is due.
             let wait = Duration::from_millis(context.stale_after(&rounds.borrow()).as_millis() / 3)
                 .max(MIN_POLL_INTERVAL);
             drop(tokio::time::timeout(wait, rounds.changed()).await);
@@ -75,21 +77,21 @@ impl RosterTask<'_> {
     /// Returns the shards whose roster does not match their head, or is next to be fetched again.
     fn shards_to_fetch(&self, view: &AgentView) -> Vec<DueRoster> {
         let heads = || {
-            view.shards
-                .iter()
-                .filter_map(|(shard, known)| Some((*shard, known, known.head.as_ref()?.document())))
+            view.shards.iter().filter_map(|(shard, shard_view)| {
+                Some((*shard, shard_view, shard_view.head.as_ref()?.document()))
+            })
         };
         // Before rules version 3, heads do not reflect changes of keys or owners, so their rosters are
         // refetched round-robin.
-        let gap = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
-        let is_turn = self.fetched.values().all(|at| at.elapsed() >= gap);
+        let refetch_interval = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
+        let is_refetch_due = self.fetched.values().all(|at| at.elapsed() >= refetch_interval);
         let without_digest = heads().filter(|(_, _, head)| head.roster.is_none()).map(|(shard, ..)| shard);
         let least_recent =
-            if is_turn { without_digest.min_by_key(|shard| self.fetched.get(shard)) } else { None };
+            if is_refetch_due { without_digest.min_by_key(|shard| self.fetched.get(shard)) } else { None };
 
         let mut due = Vec::new();
-        for (shard, known, head) in heads() {
-            if !known.is_roster_confirmed() || least_recent == Some(shard) {
+        for (shard, shard_view, head) in heads() {
+            if !shard_view.is_roster_confirmed() || least_recent == Some(shard) {
                 let targets = head.targets.iter().map(|entry| entry.target.clone()).collect();
                 due.push(DueRoster { shard, digest: head.roster, targets });
             }
@@ -97,58 +99,69 @@ impl RosterTask<'_> {
         due
     }
 
-    /// Fetches the roster (the targets' owners and agent keys) of a shard whose head lists these targets.
-    /// Returns whether that succeeded.
+    /// Fetches, saves and publishes the roster of a shard whose head lists `targets`. Returns whether that
+    /// succeeded.
     async fn fetch(
         &mut self,
         shard: Shard,
         digest: Option<Digest>,
         targets: Vec<TargetId>,
     ) -> Result<bool, AgentError> {
-        let common = self.context;
-        let fetched = common.replicas.fetch_roster(shard, digest).await;
+        let context = self.context;
+        let fetched = context.replicas.fetch_roster(shard, digest).await;
         self.fetched.insert(shard, Instant::now());
-        let known =
-            common.view.borrow().shards.get(&shard).map(|known| known.roster.clone()).unwrap_or_default();
-        self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && known.roster.is_some();
+        let previous = context
+            .view
+            .borrow()
+            .shards
+            .get(&shard)
+            .map(|shard_view| shard_view.roster.clone())
+            .unwrap_or_default();
+        self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && previous.roster.is_some();
         let roster = match fetched {
+            // A roster that lacks one of the head's targets does not belong to that head.
             FetchedRoster::Confirmed(roster)
                 if targets.iter().all(|target| roster.targets.contains_key(target)) =>
             {
                 Some(roster)
             }
             // After a downgrade, the last roster stays in effect, so replicas cannot disable the check.
-            FetchedRoster::Unsupported => known.roster.as_deref().cloned(),
+            FetchedRoster::Unsupported => previous.roster.as_deref().cloned(),
             FetchedRoster::Confirmed(_) | FetchedRoster::Unconfirmed => return Ok(false),
         };
-        let mut roster = ShardRoster::new(roster, true);
-        let is_new = roster.digest != known.digest || roster.is_unsupported != known.is_unsupported;
-        if is_new && common.scope == AgentScope::Many {
-            common.paths.save_roster(shard, roster.roster.as_deref())?;
+
+        let is_current = true;
+        let mut roster = ShardRoster::new(roster, is_current);
+        let is_new = roster.digest != previous.digest || roster.is_unsupported != previous.is_unsupported;
+        // A fleet agent needs the saved roster to find its targets if it restarts during an outage.
+        if is_new && context.scope == AgentScope::Many {
+            context.paths.save_roster(shard, roster.roster.as_deref())?;
         }
-        common.view.send_if_modified(|view| {
-            let Some(shown) = view.shards.get_mut(&shard) else { return false };
+        context.view.send_if_modified(|view| {
+            let Some(shard_view) = view.shards.get_mut(&shard) else { return false };
             // A newer head may have arrived during the request.
-            let named =
-                shown.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
-            roster.is_current = named.eq(&targets);
-            let has_news = is_new || !shown.is_roster_confirmed();
+            let listed_now =
+                shard_view.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
+            roster.is_current = listed_now.eq(&targets);
+            let has_news = is_new || !shard_view.is_roster_confirmed();
+            // A head without a roster digest has no `stale_after` either, so the roster provides it.
             if digest.is_none() {
                 view.stale_after = roster.stale_after().or(view.stale_after);
             }
-            shown.roster = roster;
+            shard_view.roster = roster;
             view.revision += u64::from(has_news);
             has_news
         });
         Ok(true)
     }
 
+    /// Emits each warning that has become true since the last call.
     async fn emit_warnings(&mut self) -> Result<(), AgentError> {
-        let common = self.context;
+        let context = self.context;
         let mut warnings = Vec::new();
         {
-            let view = common.view.borrow();
-            if let Some(own) = common.explicit_stale_after()
+            let view = context.view.borrow();
+            if let Some(own) = context.explicit_stale_after()
                 && let Some(cluster) = view.stale_after
                 && own < cluster
             {
@@ -159,7 +172,7 @@ impl RosterTask<'_> {
                          using the cluster's value"
                 ));
             }
-            if common.scope == AgentScope::Many
+            if context.scope == AgentScope::Many
                 && view.shards.values().any(|known| known.roster.is_unsupported)
             {
                 warnings.push(
@@ -185,7 +198,7 @@ impl RosterTask<'_> {
             );
         }
         for message in warnings.iter().filter(|message| !self.active_warnings.contains(message)) {
-            common.emit(None, AgentEvent::Warning { message: message.clone() }).await?;
+            context.emit(None, AgentEvent::Warning { message: message.clone() }).await?;
         }
         self.active_warnings = warnings;
         Ok(())

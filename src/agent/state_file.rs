@@ -131,6 +131,7 @@ impl AgentStateDir {
         for name in [TARGETS_DIR_NAME, HEADS_DIR_NAME] {
             fs::create_dir_all(directory.join(name)).map_err(failed)?;
         }
+        // Make the new subdirectories durable.
         locked.paths.sync_directory().map_err(failed)?;
         Ok(locked)
     }
@@ -289,7 +290,8 @@ impl StatePaths {
         target: &TargetId,
     ) -> Result<AgentState, StateFileError> {
         let mut state = read_state(&self.target_state_path(target), roots, target)?;
-        if state.receipt_counter() == 0 {
+        let has_no_receipts = state.receipt_counter() == 0;
+        if has_no_receipts {
             state.skip_receipt_counters(self.read_retired_counter()?);
         }
         Ok(state)
@@ -300,6 +302,7 @@ impl StatePaths {
     pub(crate) fn delete_member_state(&self, roots: &Roots, member: &TargetId) -> Result<(), StateFileError> {
         let path = self.target_state_path(member);
         let counter = read_state(&path, roots, member)?.receipt_counter();
+        // Keep the highest receipt counter, so that a member that returns does not reuse one.
         if counter > self.read_retired_counter()? {
             write_json(&self.0.join(RETIRED_FILE_NAME), &counter)?;
         }
@@ -428,6 +431,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
     let mut roots =
         Roots::new(VerifiedRoot::verify_pinned(&first).map_err(|error| refused(error.to_string()))?);
+
     let is_pinned = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
     for next in envelopes {
         let Err(error) = roots.append_successor(&next) else { continue };
@@ -443,6 +447,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     if roots.iter().any(is_pinned) {
         return Ok(roots);
     }
+
     if is_later(pinned, &roots) {
         // Keep the earlier roots, so that plans applied in their epochs can still be verified.
         roots.push(pinned.clone());

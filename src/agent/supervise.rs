@@ -33,47 +33,49 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
     workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), AgentError> {
-    let common = Arc::clone(follower.context());
-    let end = || common.halt.send_modify(|halt| halt.is_shutting_down = true);
+    let context = Arc::clone(follower.context());
+    let start_shutdown = || context.halt.send_modify(|halt| halt.is_shutting_down = true);
     let mut work = Box::pin(async {
         let mut workers = Workers::new();
-        let mut ended = tokio::select! {
+        let mut result = tokio::select! {
             biased;
-            ended = run_workers(&common, &mut workers, workers_for) => ended,
-            ended = run_head_follower(&mut follower) => ended,
-            ended = refresh_rosters(&common) => ended,
-            never = report_states(&common) => never,
+            result = run_workers(&context, &mut workers, workers_for) => result,
+            result = run_head_follower(&mut follower) => result,
+            result = refresh_rosters(&context) => result,
+            never = report_states(&context) => never,
         };
         // In a single-target agent, the worker emits this event.
-        if common.scope == AgentScope::Many
-            && let Some(proof) = common.equivocation_proof()
+        if context.scope == AgentScope::Many
+            && let Some(proof) = context.equivocation_proof()
         {
-            ended = ended.and(common.emit_contradiction(&proof).await);
+            result = result.and(context.emit_contradiction(&proof).await);
         }
-        if ended.is_err() {
-            end();
+        if result.is_err() {
+            start_shutdown();
         }
+        // Wait for every worker, so that changes in progress are finished. The first error is kept.
         while let Some(joined) = workers.join_next().await {
-            ended = ended.and(unwrap_join_result(joined).map(drop));
+            result = result.and(unwrap_join_result(joined).map(drop));
         }
-        ended
+        result
     });
+
     tokio::select! {
         biased;
         () = stop => {
-            end();
+            start_shutdown();
             match work.await {
                 // A caller that requested the shutdown may already have dropped the event receiver.
                 Ok(()) | Err(AgentError::Unheard) => {}
                 Err(error) => return Err(error),
             }
         }
-        ended = &mut work => ended?,
+        result = &mut work => result?,
     }
-    match common.equivocation_proof() {
+    match context.equivocation_proof() {
         Some(proof) => Err(AgentError::Equivocation {
             contradiction: proof.digest(),
-            folder: common.paths.dir().to_owned(),
+            folder: context.paths.dir().to_owned(),
         }),
         None => Ok(()),
     }
@@ -87,29 +89,31 @@ async fn run_head_follower(follower: &mut HeadFollower) -> Result<(), AgentError
 
 /// Starts workers until the agent halts or one of them fails.
 async fn run_workers<A: Actuator + 'static>(
-    common: &AgentContext,
+    context: &AgentContext,
     workers: &mut Workers,
     mut workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
 ) -> Result<(), AgentError> {
-    let mut rounds = common.view.subscribe();
-    let mut ended = Vec::new();
+    let mut views = context.view.subscribe();
+    let mut exited = Vec::new();
     loop {
-        let revision = rounds.borrow().revision;
-        let (new, events) = workers_for(std::mem::take(&mut ended))?;
+        let revision = views.borrow().revision;
+        let (new_workers, events) = workers_for(std::mem::take(&mut exited))?;
         for TargetEvent { event, target } in events {
-            common.emit(target.as_ref(), event).await?;
+            context.emit(target.as_ref(), event).await?;
         }
-        for worker in new {
+        for worker in new_workers {
             workers.spawn(worker.run());
         }
+        // Wait until a worker exits, or the targets or their rosters change.
         tokio::select! {
             biased;
-            () = common.wait_for_halt(AgentHaltState::is_halted) => return Ok(()),
-            Some(joined) = workers.join_next() => ended.push(unwrap_join_result(joined)?),
-            _ = rounds.wait_for(|view| view.revision != revision) => {}
+            () = context.wait_for_halt(AgentHaltState::is_halted) => return Ok(()),
+            Some(joined) = workers.join_next() => exited.push(unwrap_join_result(joined)?),
+            _ = views.wait_for(|view| view.revision != revision) => {}
         }
+        // Handle all workers that have exited in one pass.
         while let Some(joined) = workers.try_join_next() {
-            ended.push(unwrap_join_result(joined)?);
+            exited.push(unwrap_join_result(joined)?);
         }
     }
 }

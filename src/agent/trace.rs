@@ -29,6 +29,8 @@ impl AgentTrace {
         Self { cluster, tracer, current_plan: None }
     }
 
+    /// Starts a plan's trace when it is verified, adds a substage for each step, and finishes it with the
+    /// receipt.
     pub fn record_event(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
         match event {
             AgentEvent::Verified { seq, .. } => {
@@ -69,12 +71,13 @@ impl AgentTrace {
     }
 
     fn add_substage(&mut self, name: &'static str, now: UnixMillis) {
-        if let Some(acting) = &mut self.current_plan {
-            acting.parts.push(CycleStage::new(name, system_time(acting.last_event_at), system_time(now)));
-            acting.last_event_at = now;
+        if let Some(plan) = &mut self.current_plan {
+            plan.parts.push(CycleStage::new(name, system_time(plan.last_event_at), system_time(now)));
+            plan.last_event_at = now;
         }
     }
 
+    /// Records the current plan's substages as the "act" stage of its cycle's trace.
     fn finish_plan_trace(&mut self, target: Option<&TargetId>, now: UnixMillis) {
         let Some(TracedPlan { seq, started, parts, .. }) = self.current_plan.take() else { return };
         let cycle = i64::try_from(seq.number()).unwrap_or(i64::MAX);

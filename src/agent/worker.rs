@@ -131,6 +131,7 @@ struct DecisionBasis {
 }
 
 impl<A: Actuator> TargetWorker<A> {
+    /// Creates the worker of one target from its saved state, and registers the target in the agent's status.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         target: TargetId,
@@ -139,19 +140,23 @@ impl<A: Actuator> TargetWorker<A> {
         actuator: A,
         engine: EngineLimiter,
     ) -> Result<Box<Self>, AgentError> {
+        // The agent's key may have changed since the unsent receipts were signed.
         state.sign_pending_receipts_again(&context.key);
         let envelopes_dir = context.envelopes_dir.as_ref().map(|directory| match context.scope {
             AgentScope::One => directory.clone(),
             AgentScope::Many => directory.join(target.file_name()),
         });
         let mut rounds = context.view.subscribe();
+        // If a head has already arrived, act on it without waiting for the next polling round.
         if rounds.borrow().shard_of(&target).is_some_and(|shard| shard.head.is_some()) {
             rounds.mark_changed();
         }
+        // The shard is a placeholder until the worker copies its first head.
         let trust = context.trust_config(&rounds.borrow(), &target, Shard::new(0));
         let breaker =
             SharedCircuitBreaker::new(engine.name(), ENGINE_BREAKER_LIMITS).with_curve(engine.retry_curve);
         context.status.add_target(target, breaker.clone());
+
         let worker = Self {
             rounds,
             trust,
@@ -236,7 +241,8 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
-    /// Reads the target's state. Returns `None` if it cannot be read right now.
+    /// Reads the target's state, and keeps the engine permit for the change that may follow. Returns `None`
+    /// if the target cannot be read right now.
     async fn read_target_state(
         &mut self,
         plan: &Certified<Plan>,
@@ -244,15 +250,15 @@ impl<A: Actuator> TargetWorker<A> {
     ) -> Result<Option<DesiredState>, AgentError> {
         let Some(attempt) = self.breaker.try_start() else { return Ok(None) };
         if self.permit.is_none() {
-            let Some(turn) = self.wait_for_permit(priority).await else { return Ok(None) };
-            self.permit = Some(turn);
+            let Some(permit) = self.wait_for_permit(priority).await else { return Ok(None) };
+            self.permit = Some(permit);
         }
         let document = plan.document();
         if matches!(document.limits, Limits::Notice {}) {
             // A notification has no state to read. If the agent is killed while sending one, it sends it
             // again after a restart.
-            let was_taken = self.last_emitted.notice == Some(plan.digest());
-            return Ok(Some(if was_taken { document.desired } else { document.preconditions.state }));
+            let was_sent = self.last_emitted.notice == Some(plan.digest());
+            return Ok(Some(if was_sent { document.desired } else { document.preconditions.state }));
         }
         match Box::pin(self.actuator.read(plan.document())).await {
             Ok(state) => {
@@ -260,6 +266,7 @@ impl<A: Actuator> TargetWorker<A> {
                 Ok(Some(state))
             }
             Err(error) => {
+                // Repeated timeouts of one target do not show that the engine is overloaded.
                 if !self.breaker.is_down() {
                     self.engine.back_off_if_timeout(&error);
                 }
@@ -270,6 +277,8 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
+    /// Reports the target as unreadable to the replicas, and emits the error unless it is the same as last
+    /// time.
     async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
         self.engine.back_off(error);
 

@@ -47,10 +47,12 @@ impl Actuator for AnyActuator {
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
         match self {
+            // These have no way to list all targets.
             Self::Exec(_) | Self::Http(_) => None,
             Self::Airflow(airflow) => airflow.observe(probe, engine, max_age).await,
             Self::Kubernetes(object) => object.observe(probe, engine, max_age).await,
             Self::Keda(keda) => keda.observe(probe, engine, max_age).await,
+            // The pool is in this process, so reading it needs no rate limit.
             Self::WorkerPool(pool) => {
                 let at = quorate_runtime::clock::wall_clock();
                 Some(pool.read(probe).await.map(|state| ListedTargetState { state: Some(state), at }))

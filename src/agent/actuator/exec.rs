@@ -41,6 +41,8 @@ impl ExecActuator {
         Self { program, arguments, timeout }
     }
 
+    /// Runs the command with `verb` as its last argument and `input` on standard input. Returns its standard
+    /// output, which is captured only if `max_output` gives a limit in bytes.
     async fn run(
         &self,
         verb: &'static str,

@@ -64,6 +64,7 @@ impl KedaActuator {
         self.access_file(move |file| write_json(file, &size)).await
     }
 
+    /// Calls `access` with the path of the size file, on a thread that may block.
     async fn access_file<T: Send + 'static>(
         &self,
         access: impl FnOnce(&Path) -> Result<T, StateFileError> + Send + 'static,
@@ -90,13 +91,14 @@ fn unfetched_file(file: &Path) -> PathBuf {
 fn unfetched_for(file: &Path) -> Result<Option<Duration>, StateFileError> {
     let unfetched: Option<u32> = read_json(&unfetched_file(file))?;
     let age = || fs::metadata(file).ok()?.modified().ok()?.elapsed().ok();
+    // The marker is written before the size, so one with another size is from a change that was never stored.
     if unfetched.is_none() || unfetched != read_json(file)? {
         return Ok(None);
     }
     Ok(Some(age().unwrap_or_default()))
 }
 
-/// Reads the size for a response to KEDA.
+/// Reads the size for a response to KEDA, and deletes the marker that shows it as not fetched yet.
 fn fetch(file: &Path) -> Result<Option<u32>, StateFileError> {
     let size = read_json(file)?;
     let unfetched = unfetched_file(file);
@@ -118,12 +120,14 @@ fn pool_size(plan: &Plan, state: DesiredState) -> Result<u32, ActuatorError> {
 }
 
 impl Actuator for KedaActuator {
+    /// Returns the stored size. If there is none yet, it stores and returns the target's initial size.
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         let initial = pool_size(plan, plan.preconditions.state)?;
         if let Some(slots) = self.load().await? {
             return Ok(DesiredState::Slots { slots });
         }
-        // After any plan, the initial size is outdated, and KEDA would scale the workload back to it.
+        // After any plan, the initial size is outdated, and KEDA would scale the workload back to it. A probe
+        // is only a placeholder for a periodic read, so its expiry does not count.
         let is_probe = plan.seq == CycleNumber::ZERO;
         let has_had_plans = plan.prev != Digest::ZERO || (!is_probe && plan.expires_at < wall_clock());
         if has_had_plans {
@@ -151,12 +155,14 @@ impl Actuator for KedaActuator {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let size = pool_size(plan.document(), aim.target_state_for(plan.document()))?;
+        // Write the marker first, so that a stored size never looks fetched before it is.
         self.access_file(move |file| write_json(&unfetched_file(file), &size)).await?;
         self.store(size).await
     }
 
     async fn has_delivered(&self) -> Result<bool, ActuatorError> {
         match self.access_file(unfetched_for).await? {
+            // No size is waiting for KEDA to fetch it.
             None => Ok(true),
             Some(age) if age < FETCH_TIMEOUT => Ok(false),
             Some(_) => Err(ActuatorError::WrongAnswer {
@@ -179,7 +185,8 @@ async fn serve_size(
     Query(query): Query<SizeQuery>,
 ) -> (StatusCode, Json<Value>) {
     let target = query.target;
-    match KedaActuator::new(&state_dir, &target, true).access_file(fetch).await {
+    let is_read_only = true;
+    match KedaActuator::new(&state_dir, &target, is_read_only).access_file(fetch).await {
         Ok(Some(size)) => (StatusCode::OK, Json(json!({ "target": target, "value": size }))),
         Ok(None) => {
             let error = format!(

@@ -78,8 +78,9 @@ impl PoolMetrics {
     /// runtime.
     #[must_use]
     pub fn start(address: String, period: Duration) -> Self {
-        let pools = Self(Arc::default());
-        let shared = Arc::downgrade(&pools.0);
+        let exporter = Self(Arc::default());
+        // The task holds a weak reference, so that it ends with the last clone of the exporter.
+        let shared = Arc::downgrade(&exporter.0);
         let client = HttpClient::new().direct();
         let started = wall_clock();
         tokio::spawn(async move {
@@ -94,7 +95,7 @@ impl PoolMetrics {
                 }
             }
         });
-        pools
+        exporter
     }
 
     fn set_gauges(&self, pool: &TargetId, levels: PoolGauges) {
@@ -178,11 +179,11 @@ impl Actuator for WorkerPool {
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
-        let (answer, answered) = oneshot::channel();
-        let request = PoolRequest::Set(aim.target_state_for(plan.document()), answer);
+        let (reply, replied) = oneshot::channel();
+        let request = PoolRequest::Set(aim.target_state_for(plan.document()), reply);
         self.requests.send(request).await.map_err(|_| stopped_error())?;
-        let kept = answered.await.map_err(|_| stopped_error())?;
-        kept.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
+        let saved = replied.await.map_err(|_| stopped_error())?;
+        saved.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
     }
 }
 
@@ -194,6 +195,7 @@ struct WorkerPoolTask {
 }
 
 impl WorkerPoolTask {
+    /// Starts queued jobs and handles requests, until the last handle to the pool is dropped.
     async fn run(mut self, mut requests: mpsc::Receiver<PoolRequest>) {
         let mut arrivals = self.settings.job_every.map(new_interval);
         loop {
@@ -208,6 +210,7 @@ impl WorkerPoolTask {
                     None => return,
                 },
                 () = wait_for_interval(&mut arrivals) => self.queued = (self.queued + 1).min(MAX_QUEUED_JOBS),
+                // A job has finished, so the next iteration can start another.
                 Some(_) = self.running.join_next() => {}
             }
         }
@@ -228,6 +231,7 @@ impl WorkerPoolTask {
         }
     }
 
+    /// Saves the new slot count or paused flag to disk, and then applies it.
     fn apply_state(&mut self, state: DesiredState) -> io::Result<()> {
         let next = match state {
             DesiredState::Slots { slots } | DesiredState::Number { value: slots } => {
@@ -248,11 +252,13 @@ impl WorkerPoolTask {
     }
 }
 
+/// Builds an OTLP request with three gauges, each with one point for every pool.
 fn build_metrics_request(
     pools: &BTreeMap<TargetId, PoolGauges>,
     started: UnixMillis,
     now: UnixMillis,
 ) -> ExportMetricsServiceRequest {
+    // The names and units, in the order of `PoolGauges`.
     let gauges =
         [("worker_pool.slots", "{slot}"), ("worker_pool.running", "{job}"), ("worker_pool.queued", "{job}")];
     let nanos = |time: UnixMillis| time.as_millis().saturating_mul(1_000_000);

@@ -26,10 +26,11 @@ pub(super) async fn fetch_targets(
     roots: &mut Roots,
     results: &mut Vec<CheckResult>,
 ) -> Option<ListedTargets> {
-    let before = results.len();
+    let earlier_results = results.len();
     let mut attempts = 1;
     loop {
-        results.truncate(before);
+        // Only the results of the last attempt are reported.
+        results.truncate(earlier_results);
         let heads = fetch_heads(&settings.replicas, roots, results).await?;
         results.extend(check_head_times(settings, roots, &heads));
         match fetch_rosters(&settings.replicas, &heads).await {
@@ -38,6 +39,7 @@ pub(super) async fn fetch_targets(
                 results.push(failure);
                 return None;
             }
+            // A roster changes shortly before its head does, so they may match at the next attempt.
             Err(_) => attempts += 1,
         }
         tokio::time::sleep(RETRY_BACKOFF).await;
@@ -50,13 +52,14 @@ async fn fetch_heads(
     roots: &mut Roots,
     results: &mut Vec<CheckResult>,
 ) -> Option<Vec<Certified<Head>>> {
+    // Catch up to the current epoch, whose committee signs the heads.
     while append_next_root(replicas, roots).await {}
     let mut by_shard = BTreeMap::<Shard, Vec<_>>::new();
-    let mut valid = 0;
+    let mut valid_replicas = 0;
     for (address, response) in replicas.probe_heads().await {
         match response.and_then(|envelopes| verify_heads(roots, &envelopes)) {
             Ok(heads) => {
-                valid += 1;
+                valid_replicas += 1;
                 results.push(CheckResult::passed(
                     CheckKind::Replica,
                     address,
@@ -76,11 +79,12 @@ async fn fetch_heads(
             }
         }
     }
+
     let needed = replicas.required_responses();
     let failed = |detail: &str, next| CheckResult::failed(CheckKind::Heads, "cluster", detail, next);
-    if valid < needed {
+    if valid_replicas < needed {
         let detail = format!(
-            "the agent needs valid heads from {needed} replicas but has them from {valid}, so no target was checked"
+            "the agent needs valid heads from {needed} replicas but has them from {valid_replicas}, so no target was checked"
         );
         results.push(failed(&detail, "fix the problems with the replicas, then run the check again"));
         return None;
@@ -134,7 +138,8 @@ const fn next_step(kind: ResponseFaultKind) -> &'static str {
     }
 }
 
-/// Reports the conditions under which the agent would refuse to act on these heads.
+/// Returns a failure if the agent would refuse to act on these heads: the newest is too old or in the future,
+/// or the root has expired.
 fn check_head_times(
     settings: &FleetSettings,
     roots: &Roots,
@@ -145,12 +150,15 @@ fn check_head_times(
     let tolerance = settings.clock_tolerance;
     // A healthy cluster can take up to `stale_after` to issue its next head.
     let max_age = tolerance.plus(head.stale_after.unwrap_or(settings.stale_after));
-    let clock =
+    let clock_advice =
         "synchronize this machine's clock, and run `quorate status` to see whether the cluster has a quorum";
     let (detail, next) = if now.since(head.time) > max_age {
-        (format!("the newest head is {} s old", now.since(head.time).as_millis() / 1000), clock)
+        (format!("the newest head is {} s old", now.since(head.time).as_millis() / 1000), clock_advice)
     } else if head.time.since(now) > tolerance {
-        (format!("the newest head is {} s in the future", head.time.since(now).as_millis() / 1000), clock)
+        (
+            format!("the newest head is {} s in the future", head.time.since(now).as_millis() / 1000),
+            clock_advice,
+        )
     } else if now > roots.newest_root().root().not_after {
         (
             "the root has expired".to_owned(),
@@ -162,6 +170,7 @@ fn check_head_times(
     Some(CheckResult::failed(CheckKind::Heads, "cluster", detail, next))
 }
 
+/// Returns the targets that the heads list, each with its shard and its entry in that shard's roster.
 async fn fetch_rosters(
     replicas: &AgentReplicaClient,
     heads: &[Certified<Head>],
@@ -178,9 +187,9 @@ async fn fetch_rosters(
             FetchedRoster::Unsupported => return Err(failed("upgrade the replicas")),
             FetchedRoster::Unconfirmed => return Err(failed(retry)),
         };
-        for named in &head.targets {
-            let entry = roster.targets.remove(&named.target).ok_or_else(|| failed(retry))?;
-            listed.insert(named.target.clone(), (head.shard, entry));
+        for head_entry in &head.targets {
+            let entry = roster.targets.remove(&head_entry.target).ok_or_else(|| failed(retry))?;
+            listed.insert(head_entry.target.clone(), (head.shard, entry));
         }
     }
     Ok(listed)

@@ -28,6 +28,7 @@ pub(super) struct TargetRead<A> {
     pub(super) probe: Plan,
 }
 
+/// Reads all targets concurrently, and returns the results sorted by target.
 pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>>) -> Vec<CheckResult> {
     let mut tasks = JoinSet::new();
     let mut failures_by_engine = BTreeMap::<String, watch::Sender<u32>>::new();
@@ -43,7 +44,8 @@ pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>
 }
 
 impl<A: Actuator> TargetRead<A> {
-    /// Reads the target. `failures` counts the consecutive failures of its engine.
+    /// Reads the target, and tries a change as a dry run if its actuator can. `failures` counts the
+    /// consecutive failures of its engine.
     async fn check(&self, failures: &watch::Sender<u32>) -> CheckResult {
         let Self { actuator, engine, probe } = self;
         let passed = |detail: &str| CheckResult::passed(CheckKind::Read, &probe.target, detail);
@@ -54,6 +56,7 @@ impl<A: Actuator> TargetRead<A> {
         let read = match actuator.observe(probe, engine, MAX_LIST_AGE).await {
             Some(Ok(listed)) if listed.state.is_some() => Ok(()),
             Some(Err(error)) => Err(error),
+            // No list of the engine's targets has this one, so read it by itself.
             Some(Ok(_)) | None => {
                 let mut count = failures.subscribe();
                 let has_given_up =
@@ -68,30 +71,34 @@ impl<A: Actuator> TargetRead<A> {
                     permit = engine.acquire_for_check() => permit,
                 };
                 let read = actuator.read(probe).await;
-                let error = read.as_ref().err().filter(|error| is_engine_failure(error));
-                if let Some(error) = error {
+                let engine_failure = read.as_ref().err().filter(|error| is_engine_failure(error));
+                if let Some(error) = engine_failure {
                     engine.back_off(error);
                 }
                 // Wake the waiting targets only at the limit, because there can be thousands of them.
                 failures.send_if_modified(|count| {
-                    *count = if error.is_some() { *count + 1 } else { 0 };
+                    *count = if engine_failure.is_some() { *count + 1 } else { 0 };
                     *count >= MAX_ENGINE_FAILURES
                 });
                 read.map(drop)
             }
         };
+
         let read = match read {
+            // Only atomic actuators have a dry run, so the others need not wait for a permit.
             Ok(()) if actuator.is_atomic() => {
                 let _permit = engine.acquire_for_check().await;
                 actuator.check_permission(probe).await
             }
             other => other,
         };
+
         match read.and(actuator.has_delivered().await) {
             Ok(_) => passed(&format!("readable through {}", engine.name())),
             Err(error) => {
                 let text = error_chain(&error);
-                // These errors end with the actuator's own advice, which for a server error is only to wait.
+                // An engine's refusal ends with the actuator's own advice. For a server error, that is only
+                // to wait, so it is not used.
                 let has_advice =
                     matches!(error, ActuatorError::EngineRefused { status, .. } if !status.is_server_error());
                 let (detail, next) = match text.rsplit_once("; next: ") {

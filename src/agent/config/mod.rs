@@ -160,6 +160,7 @@ enum KubernetesKeyError {
 }
 
 impl AgentFile {
+    /// Returns whether the file looks like an agent's config file, and not like a policy file.
     #[must_use]
     pub fn is_config_file(path: &Path) -> bool {
         /// A few `[[target]]` tables may be mistakes for `[[engine.target]]`. A file with more is not worth parsing.
@@ -189,8 +190,8 @@ impl AgentFile {
 
     /// Parses and validates the text of a config file. Paths in it are relative to `base_dir`.
     pub fn parse(name: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
-        let checking = AgentFileValidator { source: ConfigText { file: name, text }, base_dir };
-        let file: RawAgentFile = checking.source.parse()?;
+        let validator = AgentFileValidator { source: ConfigText { file: name, text }, base_dir };
+        let file: RawAgentFile = validator.source.parse()?;
         if file.engine.is_empty() {
             return Err(ConfigError::for_whole_file(
                 name,
@@ -200,12 +201,12 @@ impl AgentFile {
         let mut engines: Vec<EngineConfig> = Vec::new();
         for engine in file.engine {
             if engines.iter().any(|earlier| earlier.name == *engine.name.get_ref()) {
-                return Err(checking.source.error(
+                return Err(validator.source.error(
                     engine.name.span(),
                     "another engine has this name; give each [[engine]] a unique `name`",
                 ));
             }
-            engines.push(checking.validate_engine(engine)?);
+            engines.push(validator.validate_engine(engine)?);
         }
         let path = |path: Option<PathBuf>| path.map(|path| base_dir.join(path));
         Ok(Self {
@@ -215,13 +216,13 @@ impl AgentFile {
             replicas: file.replicas,
             ca_file: path(file.ca_file),
             token_file: path(file.token_file),
-            stale_after: checking.validate_duration(file.stale_after.as_ref())?,
-            clock_tolerance: checking.validate_duration(file.clock_tolerance.as_ref())?,
+            stale_after: validator.validate_duration(file.stale_after.as_ref())?,
+            clock_tolerance: validator.validate_duration(file.clock_tolerance.as_ref())?,
             envelopes_dir: path(file.envelopes_dir),
             http: file.http,
             otlp_traces: file.otlp_traces,
             name: name.to_owned(),
-            owners: file.owner.map(|owners| checking.validate_owners(&owners)).transpose()?,
+            owners: file.owner.map(|owners| validator.validate_owners(&owners)).transpose()?,
             engines,
         })
     }
@@ -249,17 +250,26 @@ impl TargetSelector {
         self.ids.iter().any(|id| may_overlap(pattern, &id.to_string().replace('{', "*")))
     }
 
-    /// Checks that each target name pattern defines every `{target.NAME}` placeholder in `parts`. Also checks
-    /// that an actuator for several targets uses some target placeholder, because it would otherwise apply
-    /// all of their plans to the same resource.
-    fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), PlaceholderError> {
-        for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
-            if !id.has_placeholder(part) {
-                return Err(PlaceholderError::Undefined { name: (*part).to_owned(), pattern: id.clone() });
+    /// Checks that each target name pattern defines every `{target.NAME}` in `placeholders`. An actuator for
+    /// several targets must use such a placeholder or be `suits_any_target` (for example by using
+    /// `{target}`), or it would apply all of their plans to the same resource.
+    fn check_placeholders(
+        &self,
+        placeholders: &[&str],
+        suits_any_target: bool,
+    ) -> Result<(), PlaceholderError> {
+        for (id, placeholder) in
+            self.ids.iter().flat_map(|id| placeholders.iter().map(move |placeholder| (id, placeholder)))
+        {
+            if !id.has_placeholder(placeholder) {
+                return Err(PlaceholderError::Undefined {
+                    name: (*placeholder).to_owned(),
+                    pattern: id.clone(),
+                });
             }
         }
-        let is_one = matches!(&self.ids[..], [id] if id.literal_target().is_some());
-        if is_one || uses_name || !parts.is_empty() {
+        let is_single_target = matches!(&self.ids[..], [id] if id.literal_target().is_some());
+        if is_single_target || suits_any_target || !placeholders.is_empty() {
             return Ok(());
         }
         Err(PlaceholderError::SharedResource)
@@ -275,6 +285,7 @@ fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), Kubern
     if object.contains("{target}") {
         return Ok(());
     }
+    // The sample value is valid as a kind, a namespace and a name.
     let parts = object.split('/').map(|part| if part.contains("{target.") { "deployment" } else { part });
     let example = parts.collect::<Vec<_>>().join("/");
     match example.parse::<KubernetesResource>() {
@@ -289,12 +300,15 @@ struct AgentFileValidator<'a> {
 }
 
 impl AgentFileValidator<'_> {
-    fn validate_duration(&self, span: Option<&Spanned<DurationText>>) -> Result<Option<Millis>, ConfigError> {
-        match span {
-            Some(span) if span.get_ref().0 < Millis::from_secs(1) => {
-                Err(self.source.error(span.span(), "the duration must be at least 1s"))
+    fn validate_duration(
+        &self,
+        duration: Option<&Spanned<DurationText>>,
+    ) -> Result<Option<Millis>, ConfigError> {
+        match duration {
+            Some(duration) if duration.get_ref().0 < Millis::from_secs(1) => {
+                Err(self.source.error(duration.span(), "the duration must be at least 1s"))
             }
-            Some(_) | None => Ok(span.map(|span| span.get_ref().0)),
+            Some(_) | None => Ok(duration.map(|duration| duration.get_ref().0)),
         }
     }
 
@@ -307,12 +321,13 @@ impl AgentFileValidator<'_> {
 
     fn validate_timeout(
         &self,
-        span: Option<&Spanned<DurationText>>,
+        timeout: Option<&Spanned<DurationText>>,
         default: Millis,
     ) -> Result<Duration, ConfigError> {
-        Ok(Duration::from_millis(self.validate_duration(span)?.unwrap_or(default).as_millis()))
+        Ok(Duration::from_millis(self.validate_duration(timeout)?.unwrap_or(default).as_millis()))
     }
 
+    /// Validates one `[[engine]]` table and its targets, and fills in the defaults.
     fn validate_engine(&self, engine: RawEngineConfig) -> Result<EngineConfig, ConfigError> {
         let RawEngineConfig {
             name,
@@ -336,6 +351,7 @@ impl AgentFileValidator<'_> {
             let message = "`header_file` applies only to `airflow`, `prefect` and `dagster`; an `http_file` has its own headers";
             return Err(self.source.error(name.span(), message));
         }
+
         let ca_file = ca_file.map(|path| self.base_dir.join(path));
         let kubernetes = match kubernetes {
             Some(cluster) => Some(KubernetesSettings {
@@ -346,6 +362,7 @@ impl AgentFileValidator<'_> {
             }),
             None => None,
         };
+
         let mut logins = Vec::new();
         logins.extend(
             prefect
@@ -360,6 +377,7 @@ impl AgentFileValidator<'_> {
         Ok(EngineConfig {
             logins,
             name: name.into_inner(),
+            // Airflow gets lower defaults, because its API server also serves the running tasks.
             max_concurrency: at_once.unwrap_or(if airflow.is_some() {
                 AIRFLOW_CONCURRENCY
             } else {
@@ -379,12 +397,16 @@ impl AgentFileValidator<'_> {
         })
     }
 
-    /// Returns the login of the Airflow actuators, or `None` if they would refuse it. They report why.
+    /// Returns the settings that all of an engine's Airflow targets share. Returns `None` if they are invalid
+    /// or would send the login unencrypted, which the targets' own actuators report.
     fn shared_airflow_settings(&self, text: &RawAirflowConfig) -> Option<AirflowSettings> {
+        // The target is a placeholder, because only the URL, login and timeout are used.
         let settings = self.build_airflow_settings(text, AirflowTarget::Dag(String::new())).ok()?;
         (settings.in_clear || is_confidential(&settings.url)).then_some(settings)
     }
 
+    /// Validates the URL and login with which the agent lists Prefect or Dagster. `has_headers` is whether
+    /// the engine has a `header_file`, which may hold secrets too.
     fn validate_login(
         &self,
         engine: EngineKind,
@@ -393,23 +415,26 @@ impl AgentFileValidator<'_> {
     ) -> Result<EngineLogin, ConfigError> {
         let RawListingConfig { url, user, password_file, token_file, in_clear } = text;
         self.check_login_in_url(&url)?;
-        let wrong = |message| Err(self.source.error(url.span(), message));
-        if user.is_some() != password_file.is_some() || user.is_some() && token_file.is_some() {
-            return wrong("give at most one login: `user` with `password_file`, or `token_file`");
+        let invalid = |message| Err(self.source.error(url.span(), message));
+        let is_incomplete = user.is_some() != password_file.is_some();
+        let has_two_logins = user.is_some() && token_file.is_some();
+        if is_incomplete || has_two_logins {
+            return invalid("give at most one login: `user` with `password_file`, or `token_file`");
         }
         let secret = password_file.or(token_file).map(|path| SecretSource::File(self.base_dir.join(path)));
         let may_send_login = in_clear || is_confidential(url.get_ref());
         if (secret.is_some() || has_headers) && !may_send_login {
-            return wrong("the login would be sent unencrypted; use https://, or set `in_clear = true`");
+            return invalid("the login would be sent unencrypted; use https://, or set `in_clear = true`");
         }
+
         let mut login = Login::new(user, secret);
         if may_send_login {
             login = login.or_from_url(url.get_ref());
-        } else if let (public, Some(_)) = split_login(url.get_ref()) {
+        } else if let (url_without_login, Some(_)) = split_login(url.get_ref()) {
             // It is no error, because the engine may need no login.
             tracing::warn!(
                 target: LOG_TARGET,
-                url = %public,
+                url = %url_without_login,
                 "the login in this URL is not used, because it would be sent unencrypted; use https://, or set `in_clear = true`"
             );
         }
@@ -431,39 +456,43 @@ impl AgentFileValidator<'_> {
         patterns.map_err(|error| self.source.error(texts.span(), error))
     }
 
+    /// Validates one `[[engine.target]]` table, and returns the targets that it selects and its one actuator.
     fn validate_target(
         &self,
         table: RawTargetConfig,
         airflow: Option<&RawAirflowConfig>,
         has_kubernetes: bool,
     ) -> Result<(TargetSelector, ActuatorConfig), ConfigError> {
-        let wrong = |message: &str| self.source.error(table.id.span(), message);
+        let invalid = |message: &str| self.source.error(table.id.span(), message);
         let except = table.except.as_ref().map(|except| self.parse_patterns(except)).transpose()?;
-        let cover =
+        let selector =
             TargetSelector { ids: self.parse_patterns(&table.id)?, except: except.unwrap_or_default() };
-        if cover.ids.is_empty() {
-            return Err(wrong("`id` must list at least one target"));
+        if selector.ids.is_empty() {
+            return Err(invalid("`id` must list at least one target"));
         }
-        let mut ways = Vec::new();
-        let mut texts = Vec::new();
+
+        // Collect every actuator that the table names, and those of their settings that can contain
+        // placeholders.
+        let mut actuators = Vec::new();
+        let mut templates = Vec::new();
         let reruns = table.airflow_failed_runs.is_some();
-        let of_airflow = [
+        let airflow_targets = [
             table.airflow_pool.map(AirflowTarget::Pool),
             table.airflow_dag.map(AirflowTarget::Dag),
             table.airflow_failed_tasks.map(AirflowTarget::FailedTasks),
             table.airflow_failed_runs.map(AirflowTarget::FailedTasks),
         ];
-        for mut target in of_airflow.into_iter().flatten() {
+        for mut target in airflow_targets.into_iter().flatten() {
             let airflow =
-                airflow.ok_or_else(|| wrong("this target's engine needs `airflow = { url = ... }`"))?;
-            texts.push(target.name_mut().clone());
-            ways.push(ActuatorConfig::Airflow {
+                airflow.ok_or_else(|| invalid("this target's engine needs `airflow = { url = ... }`"))?;
+            templates.push(target.name_mut().clone());
+            actuators.push(ActuatorConfig::Airflow {
                 settings: self.build_airflow_settings(airflow, target)?,
                 reruns,
             });
         }
-        if let Some(words) = table.command {
-            let (program, arguments) = words.split_first().ok_or_else(|| wrong("`command` is empty"))?;
+        if let Some(command) = table.command {
+            let (program, arguments) = command.split_first().ok_or_else(|| invalid("`command` is empty"))?;
             // As in a shell, a bare name is looked up in PATH.
             let program = if program.contains('/') {
                 self.base_dir.join(program).display().to_string()
@@ -471,63 +500,67 @@ impl AgentFileValidator<'_> {
                 program.clone()
             };
             let timeout = self.validate_timeout(table.command_timeout.as_ref(), COMMAND_TIMEOUT)?;
-            ways.push(ActuatorConfig::Exec(ExecCommandConfig {
+            actuators.push(ActuatorConfig::Exec(ExecCommandConfig {
                 program,
                 arguments: arguments.to_vec(),
                 timeout,
             }));
-            texts.extend(words);
+            templates.extend(command);
         } else if let Some(timeout) = &table.command_timeout {
             return Err(self
                 .source
                 .error(timeout.span(), "`command_timeout` is set, but this table has no `command`"));
         }
         if let Some(object) = table.kubernetes {
-            check_kubernetes_object(&object, has_kubernetes).map_err(|why| wrong(&why.to_string()))?;
-            texts.push(object.clone());
-            ways.push(ActuatorConfig::Kubernetes(object));
+            check_kubernetes_object(&object, has_kubernetes).map_err(|why| invalid(&why.to_string()))?;
+            templates.push(object.clone());
+            actuators.push(ActuatorConfig::Kubernetes(object));
         }
-        ways.extend(table.keda.then_some(ActuatorConfig::Keda));
-        ways.extend(table.http_file.map(|path| ActuatorConfig::Http(self.base_dir.join(path))));
-        ways.extend(table.worker_pool.map(|pool| ActuatorConfig::WorkerPool { slots: pool.slots }));
-        let Ok([through]) = <[ActuatorConfig; 1]>::try_from(ways) else {
-            return Err(wrong(
+        actuators.extend(table.keda.then_some(ActuatorConfig::Keda));
+        actuators.extend(table.http_file.map(|path| ActuatorConfig::Http(self.base_dir.join(path))));
+        actuators.extend(table.worker_pool.map(|pool| ActuatorConfig::WorkerPool { slots: pool.slots }));
+
+        let Ok([actuator]) = <[ActuatorConfig; 1]>::try_from(actuators) else {
+            return Err(invalid(
                 "give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, airflow_failed_runs, kubernetes, keda, http_file, command and worker_pool",
             ));
         };
-        if !texts.is_empty() {
-            let parts: Vec<&str> = texts.iter().flat_map(|text| placeholder_names(text)).collect();
-            let uses_name = texts.iter().any(|text| text.contains("{target}"));
-            cover.check_placeholders(&parts, uses_name).map_err(|why| wrong(&why.to_string()))?;
+        // KEDA and worker pools are separate for each target, and an `http_file` is checked when it is read.
+        if !templates.is_empty() {
+            let placeholders: Vec<&str> = templates.iter().flat_map(|text| placeholder_names(text)).collect();
+            let uses_full_name = templates.iter().any(|text| text.contains("{target}"));
+            selector
+                .check_placeholders(&placeholders, uses_full_name)
+                .map_err(|why| invalid(&why.to_string()))?;
         }
-        Ok((cover, through))
+        Ok((selector, actuator))
     }
 
     fn build_airflow_settings(
         &self,
-        text: &RawAirflowConfig,
+        config: &RawAirflowConfig,
         target: AirflowTarget,
     ) -> Result<AirflowSettings, ConfigError> {
-        self.check_login_in_url(&text.url)?;
-        let file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));
-        let login = match (&text.user, &text.password_file, &text.token_file) {
+        self.check_login_in_url(&config.url)?;
+        let from_file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));
+        let login = match (&config.user, &config.password_file, &config.token_file) {
             (Some(user), password, None) => {
-                let variable = || SecretSource::Environment(PASSWORD_VARIABLE.to_owned());
+                let from_environment = || SecretSource::Environment(PASSWORD_VARIABLE.to_owned());
                 AirflowLogin::Password {
                     user: user.clone(),
-                    password: password.as_ref().map_or_else(variable, file),
+                    password: password.as_ref().map_or_else(from_environment, from_file),
                 }
             }
-            (None, None, Some(token)) => AirflowLogin::Token(file(token)),
+            (None, None, Some(token)) => AirflowLogin::Token(from_file(token)),
             (_, _, _) => {
                 let message = "Airflow needs one login: `user` with `password_file`, or `token_file`";
-                return Err(self.source.error(text.url.span(), message));
+                return Err(self.source.error(config.url.span(), message));
             }
         };
-        let timeout = self.validate_timeout(text.timeout.as_ref(), REQUEST_TIMEOUT)?;
+        let timeout = self.validate_timeout(config.timeout.as_ref(), REQUEST_TIMEOUT)?;
         Ok(AirflowSettings {
-            url: text.url.get_ref().clone(),
-            in_clear: text.in_clear,
+            url: config.url.get_ref().clone(),
+            in_clear: config.in_clear,
             login,
             target,
             timeout,

@@ -32,7 +32,7 @@ impl FromStr for TargetPattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
+        let invalid = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
         let mut segments = Vec::new();
         let mut rest = text;
         // An empty text runs the loop once, and is rejected as an invalid name.
@@ -42,23 +42,24 @@ impl FromStr for TargetPattern {
                 rest = after;
             } else if let Some(after) = rest.strip_prefix('{') {
                 let part = after.split_once('}').filter(|(name, _)| is_placeholder_name(name));
-                let (name, after) = part.ok_or_else(|| wrong("write a placeholder like {dag_id}"))?;
+                let (name, after) = part.ok_or_else(|| invalid("write a placeholder like {dag_id}"))?;
                 let placeholder = PatternSegment::Part(name.to_owned());
                 if segments.contains(&placeholder) {
-                    return Err(wrong("it uses the same placeholder twice"));
+                    return Err(invalid("it uses the same placeholder twice"));
                 }
                 segments.push(placeholder);
                 rest = after;
             } else {
-                let (plain, after) = rest.split_at(rest.find(['*', '{']).unwrap_or(rest.len()));
-                TargetId::new(plain)
-                    .map_err(|_| wrong("names have 1 to 128 characters of a-z A-Z 0-9 . _ - / :"))?;
-                segments.push(PatternSegment::Text(plain.to_owned()));
+                let (literal, after) = rest.split_at(rest.find(['*', '{']).unwrap_or(rest.len()));
+                TargetId::new(literal)
+                    .map_err(|_| invalid("names have 1 to 128 characters of a-z A-Z 0-9 . _ - / :"))?;
+                segments.push(PatternSegment::Text(literal.to_owned()));
                 rest = after;
             }
         }
+        // Matching tries every length for each wildcard, so their number is limited.
         if segments.iter().filter(|piece| !matches!(piece, PatternSegment::Text(_))).count() > MAX_WILDCARDS {
-            return Err(wrong(&format!(
+            return Err(invalid(&format!(
                 "it may have at most {MAX_WILDCARDS} `*` wildcards and placeholders in total"
             )));
         }
@@ -92,18 +93,23 @@ impl TargetPattern {
         target: &TargetId,
         labels: &NameCaptures,
     ) -> Option<NameCaptures> {
-        let label = |key: &String| labels.get(key).filter(|label| !matches!(label.as_str(), "." | ".."));
-        let labelled = |piece: &PatternSegment| match piece {
+        // `.` and `..` could escape their path segment.
+        let usable_label =
+            |key: &String| labels.get(key).filter(|value| !matches!(value.as_str(), "." | ".."));
+        let substitute_label = |piece: &PatternSegment| match piece {
             PatternSegment::Part(key) => {
-                label(key).map_or_else(|| piece.clone(), |label| PatternSegment::Text(label.clone()))
+                usable_label(key).map_or_else(|| piece.clone(), |value| PatternSegment::Text(value.clone()))
             }
             PatternSegment::Text(_) | PatternSegment::Any => piece.clone(),
         };
-        let by_labels =
-            || match_segments(&self.segments.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
-        let mut values = self.captures(target).or_else(by_labels)?;
+        let match_with_labels = || {
+            match_segments(&self.segments.iter().map(substitute_label).collect::<Vec<_>>(), target.as_str())
+        };
+        // A placeholder cannot match `/`, so a name with such a label matches only once the label is
+        // substituted.
+        let mut values = self.captures(target).or_else(match_with_labels)?;
         for key in labels.keys().filter(|key| self.has_placeholder(key)) {
-            if let Some(value) = label(key) {
+            if let Some(value) = usable_label(key) {
                 values.insert(key.clone(), value.clone());
             }
         }
@@ -166,6 +172,7 @@ pub(super) fn fill_placeholders(text: &str, target: &TargetId, parts: &NameCaptu
             filled.push_str(value);
             filled.push_str(rest);
         } else {
+            // Other braces, such as those of JSON, are ordinary text.
             filled.push('{');
             filled.push_str(piece);
         }

@@ -142,34 +142,37 @@ impl ConfiguredTargets {
 
 /// Returns the engine's tables, and adds the means to list its objects to `listers`.
 fn open_engine(
-    table: &EngineConfig,
+    config: &EngineConfig,
     listers: &mut Vec<EngineLister>,
 ) -> Result<Vec<EngineTargetTable>, SetupError> {
-    let client = HttpClient::with_ca(table.ca_file.as_deref()).map_err(SetupError::Client)?;
-    let mut engine = EngineLimiter::new(&table.name, table.max_concurrency).with_retry_curve(table.retry);
-    if let Some(reads) = table.reads_per_second {
+    let client = HttpClient::with_ca(config.ca_file.as_deref()).map_err(SetupError::Client)?;
+    let mut engine = EngineLimiter::new(&config.name, config.max_concurrency).with_retry_curve(config.retry);
+    if let Some(reads) = config.reads_per_second {
         engine = engine.with_reads_per_second(reads);
     }
-    let metrics = table.pool_metrics.as_ref().map(|metrics| {
+    let metrics = config.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
-    let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose()?;
-    let header_file = table.header_file.as_deref().map(HeaderFile::open).transpose();
+    let cluster = config.kubernetes.as_ref().map(KubernetesCluster::open).transpose()?;
+    let header_file = config.header_file.as_deref().map(HeaderFile::open).transpose();
     let header_file = header_file.map_err(SetupError::HeaderFile)?;
     let endpoint =
         |url: &str| Endpoint { header_file: header_file.clone(), ..Endpoint::new(client.clone(), url) };
-    let airflow = table.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
+
+    let airflow = config.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
     let mut clients = Vec::from_iter(airflow.as_ref().map(EngineClient::for_airflow));
-    for EngineLogin { engine, url, login } in &table.logins {
+    for EngineLogin { engine, url, login } in &config.logins {
         clients.push(EngineClient::open(*engine, endpoint(url), login.clone()));
     }
     clients.extend(cluster.as_ref().map(|cluster| EngineClient::for_cluster(cluster.api())));
-    let selectors = Vec::from_iter(table.targets.iter().map(|(selector, _)| selector.clone()));
+    let selectors = Vec::from_iter(config.targets.iter().map(|(selector, _)| selector.clone()));
     listers.extend(clients.into_iter().map(|client| EngineLister { client, selectors: selectors.clone() }));
+
     let mut tables: Vec<EngineTargetTable> = Vec::new();
-    for (selector, actuator) in &table.targets {
+    for (selector, actuator) in &config.targets {
         let prototype = match actuator {
             ActuatorConfig::Airflow { settings, reruns } => {
+                // Reuse an earlier table's actuator, so that all targets share its token and cached lists.
                 let shared = tables.iter().find_map(|earlier| {
                     let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
                     Some(airflow.for_target(settings.target.clone()))
@@ -223,6 +226,7 @@ impl TargetProvider for ConfiguredTargets {
     ) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
         self.tables.iter_mut().find_map(|EngineTargetTable { selector, matched, engine, prototype }| {
             let (index, parts) = selector.match_target(target, labels)?;
+            // Patterns that never match are reported by `unmatched`.
             matched.insert(index);
             Some(match prototype.create_actuator(target, parts, &self.state_dir) {
                 Ok(actuator) => Ok((actuator, engine.clone())),
@@ -252,6 +256,8 @@ impl TargetProvider for ConfiguredTargets {
 }
 
 impl ActuatorPrototype {
+    /// Creates the target's actuator, with `parts` (captured from its name or labels) filled into the
+    /// placeholders.
     fn create_actuator(
         &self,
         target: &TargetId,
@@ -261,9 +267,9 @@ impl ActuatorPrototype {
         let fill = |text: &String| fill_placeholders(text, target, &parts);
         match self {
             Self::Airflow(airflow, template) => {
-                let mut own = template.clone();
-                *own.name_mut() = fill(own.name_mut());
-                airflow.for_target(own).map(AnyActuator::Airflow).map_err(SetupError::Airflow)
+                let mut filled = template.clone();
+                *filled.name_mut() = fill(filled.name_mut());
+                airflow.for_target(filled).map(AnyActuator::Airflow).map_err(SetupError::Airflow)
             }
             Self::Kubernetes(cluster, object) => {
                 let resource = fill(object).parse()?;
@@ -274,7 +280,8 @@ impl ActuatorPrototype {
             }
             Self::Http(http) => Ok(AnyActuator::Http(http.clone_with_labels(parts))),
             Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
-                // A part of the target's name cannot escape its path segment, but a label can be any text.
+                // A label can be any text, and could select another program. A part of the target's name
+                // cannot escape its path segment.
                 let is_label = |value: &String| !target.as_str().contains(value) || value.contains('/');
                 if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_label) {
                     return Err(SetupError::LabelInProgram);

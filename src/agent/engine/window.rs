@@ -40,7 +40,8 @@ impl WindowState {
         if is_low_priority && self.low_priority_in_use >= low_priority_quota {
             return false;
         }
-        // Low-priority requests from before a reduction may exceed their half, and must not block the other.
+        // After the window shrinks, low-priority requests in flight may exceed their quota. The excess must
+        // not block normal requests.
         let normal_in_use = self.in_use - self.low_priority_in_use;
         if normal_in_use + self.low_priority_in_use.min(low_priority_quota) >= size {
             return false;
@@ -63,6 +64,7 @@ impl ConcurrencyWindow {
         Self(watch::Sender::new(WindowState { max_size, shrunk: None, in_use: 0, low_priority_in_use: 0 }))
     }
 
+    /// Waits until the window has a free slot for this priority, and takes it.
     pub(super) async fn enter(&self, is_low_priority: bool) -> WindowSlot {
         let mut released = self.0.subscribe();
         loop {
@@ -80,11 +82,14 @@ impl ConcurrencyWindow {
         }
     }
 
+    /// Halves the window, but keeps two slots so that one hung target cannot block the others.
     pub(super) fn shrink(&self) {
         self.0.send_if_modified(|state| {
+            // Requests that were in flight together fail together, and count as one overload.
             if state.shrunk.is_none_or(|(at, _)| at.elapsed() >= SHRINK_INTERVAL) {
                 state.shrunk = Some((Instant::now(), (state.size() / 2).max(2)));
             }
+            // Do not notify waiters, because no slot was freed.
             false
         });
     }

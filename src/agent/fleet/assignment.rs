@@ -22,7 +22,7 @@ use quorate_runtime::causes::error_chain;
 use quorate_types::{Digest, TargetId};
 
 pub(super) struct WorkerAssignment<T> {
-    common: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     targets: T,
     /// The owners whose targets the agent is allowed to serve. It is `None` if no owners are configured and
     /// the agent has not yet saved those of its first targets.
@@ -33,7 +33,7 @@ pub(super) struct WorkerAssignment<T> {
     /// The reason why each selected target has no worker, stored so that it is logged only once.
     refused: BTreeMap<TargetId, String>,
     /// The numbers of served and unserved targets that were last logged.
-    counts: Option<(usize, usize)>,
+    logged_counts: Option<(usize, usize)>,
 }
 
 /// A target that has no worker task yet, with its owner, agent keys and labels if the replicas provide them.
@@ -52,47 +52,51 @@ enum WorkerError {
 }
 
 impl<T: TargetProvider> WorkerAssignment<T> {
-    pub(super) fn new(common: Arc<AgentContext>, targets: T) -> Result<Self, AgentError> {
+    pub(super) fn new(context: Arc<AgentContext>, targets: T) -> Result<Self, AgentError> {
         let owners = match targets.owners() {
             Some(owners) => Some(owners),
-            None => common.paths.read_owners()?,
+            None => context.paths.read_owners()?,
         };
         Ok(Self {
-            common,
+            context,
             targets,
             owners: owners.map(Arc::new),
             served: BTreeSet::new(),
             members: BTreeSet::new(),
             refused: BTreeMap::new(),
-            counts: None,
+            logged_counts: None,
         })
     }
 
-    /// Returns the worker tasks to start, one for each newly served target. `ended` lists the targets whose
-    /// worker tasks have exited.
-    pub(super) fn update(&mut self, ended: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
-        let common = Arc::clone(&self.common);
+    /// Returns a worker for each newly served target, and the events to emit. `exited` lists the targets
+    /// whose workers have exited.
+    pub(super) fn update(&mut self, exited: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
+        let context = Arc::clone(&self.context);
         let mut events = Vec::new();
-        for target in ended {
+        for target in exited {
             events.extend(self.forget(target));
         }
-        let view = common.view.borrow();
+
+        let view = context.view.borrow();
+        // Stop reporting refused targets that no head lists any more.
         for (target, _) in self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target)) {
-            common.status.remove_target(&target);
+            context.status.remove_target(&target);
         }
         let has_all_rosters =
             view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
         let candidates = self.targets_without_workers(&view);
-        let listed = view.target_shards.len();
+        let listed_count = view.target_shards.len();
         drop(view);
 
         let mut workers = Vec::new();
+        // The owners are pinned for good, so wait until those of all shards are known.
         if self.owners.is_none() && has_all_rosters {
             events.extend(self.pin_owners(&candidates)?);
         }
         for (target, entry) in candidates {
             let is_member = entry.as_ref().is_some_and(|entry| entry.labels.contains_key(PATTERN_LABEL));
             match self.create_worker(&target, entry) {
+                // The target is not selected, or must wait until the owners are pinned.
                 None => {}
                 Some(Ok(worker)) => {
                     self.refused.remove(&target);
@@ -104,6 +108,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
                 }
                 Some(Err(error)) => {
                     let error = error.to_string();
+                    // Report each reason only once.
                     if self.refused.get(&target) != Some(&error) {
                         self.refused.insert(target.clone(), error.clone());
                         events.push(TargetEvent {
@@ -116,10 +121,12 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         }
 
         let targets = self.served.len();
-        let others = listed.saturating_sub(targets);
-        if has_all_rosters && self.counts != Some((targets, others)) {
-            self.counts = Some((targets, others));
-            let unmatched = if listed == 0 { Vec::new() } else { self.targets.unmatched() };
+        let others = listed_count.saturating_sub(targets);
+        // The counts are incomplete while a roster is missing.
+        if has_all_rosters && self.logged_counts != Some((targets, others)) {
+            self.logged_counts = Some((targets, others));
+            // Before the first head, no pattern can have matched.
+            let unmatched = if listed_count == 0 { Vec::new() } else { self.targets.unmatched() };
             events.push(AgentEvent::Serving { targets, others, unmatched }.into());
         }
         Ok((workers, events))
@@ -129,12 +136,14 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     /// fails.
     fn forget(&mut self, target: TargetId) -> Option<TargetEvent> {
         self.served.remove(&target);
-        self.common.status.remove_target(&target);
-        let view = self.common.view.borrow();
-        if !self.members.remove(&target) || view.target_shards.contains_key(&target) {
+        self.context.status.remove_target(&target);
+        let view = self.context.view.borrow();
+        let was_member = self.members.remove(&target);
+        let is_retired_member = was_member && !view.target_shards.contains_key(&target);
+        if !is_retired_member {
             return None;
         }
-        let error = self.common.paths.delete_member_state(&view.roots, &target).err()?;
+        let error = self.context.paths.delete_member_state(&view.roots, &target).err()?;
         let message = format!("cannot delete the state of a retired member: {}", error_chain(&error));
         Some(TargetEvent { event: AgentEvent::Warning { message }, target: Some(target) })
     }
@@ -144,12 +153,15 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     fn targets_without_workers(&self, view: &AgentView) -> Vec<WorkerCandidate> {
         let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
-            // Before the first head, the saved roster lets a worker follow its plan's `on_stale`.
+            // Before the first head, the saved roster is used, so that a worker can still roll back during an
+            // outage.
             let shard =
                 view.shard_of(target).filter(|shard| shard.head.is_none() || shard.is_roster_confirmed())?;
             let entry = shard.roster.entry(target);
             let is_covered =
                 self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
+            // Replicas that are too old to serve rosters have no entries, so the name alone selects the
+            // target.
             let is_known = entry.is_some() || shard.roster.is_unsupported;
             (is_covered && is_known).then(|| (target.clone(), entry.cloned()))
         };
@@ -159,8 +171,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     /// Saves the owners of those `candidates` that list this agent's key, if any do. From then on, the agent
     /// serves only targets of those owners.
     fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
-        let key = self.common.key.public().id();
-        let view = self.common.view.borrow();
+        let key = self.context.key.public().id();
+        let view = self.context.view.borrow();
         // Include targets that were served before rosters were available. They already have workers.
         let served = self.served.iter().filter_map(|target| view.shard_of(target)?.roster.entry(target));
         let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
@@ -169,7 +181,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         if owners.is_empty() {
             return Ok(None);
         }
-        self.common.paths.save_owners(&owners)?;
+        self.context.paths.save_owners(&owners)?;
         let names = Vec::from_iter(owners.iter().map(String::as_str)).join(", ");
         self.owners = Some(Arc::new(owners));
         let message = format!(
@@ -187,10 +199,12 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         target: &TargetId,
         entry: Option<RosterEntry>,
     ) -> Option<Result<Box<TargetWorker<T::Actuator>>, WorkerError>> {
-        let key = self.common.key.public().id();
+        let key = self.context.key.public().id();
         let mut labels = BTreeMap::new();
-        let grant = match entry {
+        let authorization = match entry {
+            // The replicas are too old to serve rosters.
             None => TargetAuthorization::ByName,
+            // The target's owner will be pinned once all rosters have arrived.
             Some(entry) if self.owners.is_none() && entry.agents.contains(&key) => return None,
             Some(entry) => {
                 let owners = self.owners.clone().unwrap_or_default();
@@ -203,7 +217,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         };
         Some(match self.targets.actuator_with_labels(target, &labels)? {
             Ok((actuator, engine)) => {
-                self.load_worker(target, grant, actuator, engine).map_err(WorkerError::State)
+                self.load_worker(target, authorization, actuator, engine).map_err(WorkerError::State)
             }
             Err(message) => Err(WorkerError::Actuator(message)),
         })
@@ -216,8 +230,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         actuator: T::Actuator,
         engine: EngineLimiter,
     ) -> Result<Box<TargetWorker<T::Actuator>>, AgentError> {
-        let roots = self.common.view.borrow().roots.clone();
-        let state = self.common.paths.read_target_state(&roots, target)?;
-        TargetWorker::new(Arc::clone(&self.common), target.clone(), grant, state, actuator, engine)
+        let roots = self.context.view.borrow().roots.clone();
+        let state = self.context.paths.read_target_state(&roots, target)?;
+        TargetWorker::new(Arc::clone(&self.context), target.clone(), grant, state, actuator, engine)
     }
 }

@@ -35,7 +35,9 @@ pub(super) struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Fills in a list. `is_selected` tells whether the agent would serve a target with these labels.
+    /// Fills in `list` with the objects that should join the pattern, those that are skipped, and the members
+    /// that the engine no longer has. `is_selected` returns whether the agent would serve a target with these
+    /// labels.
     pub(super) fn fill(
         &self,
         list: &mut ObjectList,
@@ -44,12 +46,15 @@ impl Comparison<'_> {
     ) {
         let name = &self.pattern.names.target;
         let members = self.known.iter().filter(|(_, pattern)| pattern.as_ref() == Some(name));
+        // Every member counts as missing until its object is found.
         let mut missing: BTreeSet<&TargetId> = members.map(|(id, _)| id).collect();
+        // Send more objects than the pattern has room for, because the replicas may refuse some.
         let capacity = (self.pattern.max_members as usize).saturating_sub(missing.len()) + SPARE_OBJECTS;
         let mut new = Vec::new();
         for (parts, found) in objects.iter().filter(|(_, found)| !is_excluded(**found)) {
             let id = object_target_id(base_of(name), parts);
-            // A pool without a size cannot be scaled. A DAG that cannot be imported still needs its policies.
+            // A pool that has become unlimited cannot be scaled, so it stays missing. Other unfit members
+            // stay: a DAG that cannot be imported still needs its policies.
             let has_lost_size =
                 self.pattern.objects.is_pool() && first_state(*found).is_err() && missing.contains(&id);
             if !has_lost_size {
@@ -59,12 +64,15 @@ impl Comparison<'_> {
             if is_already_target {
                 continue;
             }
+            // The object belongs to another pattern, or to none.
             if covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern) {
                 continue;
             }
-            let keys = self.pattern.objects.labels().iter().map(|key| (*key).to_owned());
+            let label_keys = self.pattern.objects.labels().iter().map(|key| (*key).to_owned());
             let state = match first_state(*found) {
-                Ok(_) if !is_selected(&id, &keys.zip(parts.iter().cloned()).collect()) => Err(NOT_SELECTED),
+                Ok(_) if !is_selected(&id, &label_keys.zip(parts.iter().cloned()).collect()) => {
+                    Err(NOT_SELECTED)
+                }
                 Ok(_) if new.len() >= capacity => Err(SkippedObjects::OVER_LIMIT),
                 state => state,
             };
@@ -73,12 +81,14 @@ impl Comparison<'_> {
                 Err(why) => list.skipped.entry(why.to_owned()).or_default().add(id),
             }
         }
+
         list.listed = u32::try_from(objects.len()).unwrap_or(u32::MAX);
         list.new = take_bytes(new, NEW_BYTES).collect();
         list.missing = take_bytes(missing, MISSING_BYTES).cloned().collect();
     }
 }
 
+/// Returns the state in which an object would join as a target, or the reason why it cannot.
 fn first_state(found: DiscoveredState) -> Result<DesiredState, &'static str> {
     match found {
         DiscoveredState::Running => Ok(DesiredState::Running {}),
@@ -96,6 +106,7 @@ fn take_bytes<T: serde::Serialize>(
     mut capacity: usize,
 ) -> impl Iterator<Item = T> {
     items.into_iter().map_while(move |item| {
+        // Each item is followed by a comma.
         capacity = capacity.checked_sub(serde_json::to_vec(&item).ok()?.len() + 1)?;
         Some(item)
     })

@@ -20,28 +20,31 @@ impl AgentReplicaClient {
     /// Fetches a shard's roster, which lists its targets with their owners and agent keys (rule AGENT-11).
     /// `digest` is the roster digest in the shard's head, if it has one.
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
-        let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
-        let mut asked = self.ask(&self.endpoints().background, &format!("/v1/rosters/{shard}"), None, bounds);
-        let mut served = BTreeMap::<Digest, usize>::new();
+        let limits = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
+        let mut responses =
+            self.ask(&self.endpoints().background, &format!("/v1/rosters/{shard}"), None, limits);
+        let mut count_by_digest = BTreeMap::<Digest, usize>::new();
         let mut unsupported = 0;
-        while let Some((_, answer)) = asked.next().await {
-            let Ok(answer) = answer else { continue };
+        while let Some((_, response)) = responses.next().await {
+            let Ok(response) = response else { continue };
             // Earlier releases return 403 to an agent's token on any unknown route.
-            if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+            if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
                 unsupported += 1;
             }
-            let served_digest = Digest::of(&answer.body);
-            let equal_responses = served.entry(served_digest).or_default();
+            let served_digest = Digest::of(&response.body);
+            let equal_responses = count_by_digest.entry(served_digest).or_default();
             *equal_responses += 1;
+            // A certified digest proves one copy. Without it, f + 1 equal copies include an honest one.
             let is_confirmed = match digest {
                 Some(certified) => certified == served_digest,
                 None => *equal_responses >= self.required_responses(),
             };
-            if is_confirmed && let Ok(roster) = serde_json::from_slice(&answer.body) {
-                asked.detach();
+            if is_confirmed && let Ok(roster) = serde_json::from_slice(&response.body) {
+                responses.detach();
                 return FetchedRoster::Confirmed(roster);
             }
         }
+        // A head with a digest shows that the replicas do serve rosters.
         if digest.is_none() && unsupported >= self.required_responses() {
             FetchedRoster::Unsupported
         } else {
@@ -52,19 +55,20 @@ impl AgentReplicaClient {
     /// Fetches the patterns on which f + 1 replicas agree. Replicas of earlier releases have none.
     pub(crate) async fn fetch_patterns(&self) -> Option<Vec<ServedPattern>> {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
-        let mut asked = self.ask(&self.endpoints().background, routes::PATTERNS, None, limits);
+        let mut responses = self.ask(&self.endpoints().background, routes::PATTERNS, None, limits);
         let mut served: Vec<ServedPatterns> = Vec::new();
         loop {
-            let (_, Ok(answer)) = asked.next().await? else { continue };
-            if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+            let (_, Ok(response)) = responses.next().await? else { continue };
+            // Earlier releases lack the route, and return 404 or 403.
+            if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
                 served.push(ServedPatterns::default());
             } else {
-                served.extend(serde_json::from_slice(&answer.body).ok());
+                served.extend(serde_json::from_slice(&response.body).ok());
             }
             if let Some((agreed, count)) = most_frequent(&served, Clone::clone)
                 && count >= self.required_responses()
             {
-                asked.detach();
+                responses.detach();
                 return Some(agreed.patterns.clone());
             }
         }
@@ -73,7 +77,7 @@ impl AgentReplicaClient {
     /// Sends an object list to all replicas. Returns whether f + 1 accepted it, so that an honest one orders it.
     pub(crate) async fn send_object_list(&self, list: &Envelope) -> bool {
         let limits = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.ask(
+        let mut responses = self.ask(
             &self.endpoints().background,
             routes::OBJECT_LISTS,
             Some(&list.to_json().into()),
@@ -81,12 +85,13 @@ impl AgentReplicaClient {
         );
         let mut accepted = 0;
         while accepted < self.required_responses() {
-            let Some((_, answer)) = asked.next().await else { return false };
-            if answer.as_ref().is_ok_and(|answer| answer.status.is_success()) {
+            let Some((_, response)) = responses.next().await else { return false };
+            if response.as_ref().is_ok_and(|response| response.status.is_success()) {
                 accepted += 1;
             }
         }
-        asked.detach();
+        // Let the requests to the other replicas finish.
+        responses.detach();
         true
     }
 
@@ -105,24 +110,24 @@ impl AgentReplicaClient {
     /// one false entry from a faulty replica would block a report built from the union of the sets.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.ask(
+        let mut responses = self.ask(
             &self.endpoints().background,
             "/v1/state-reports",
             Some(&report.to_json().into()),
             limits,
         );
-        let mut news = Vec::new();
-        while news.len() < self.required_responses() {
-            let (_, answer) = asked.next().await?;
-            if let Ok(answer) = answer
-                && answer.status.is_success()
-                && let Ok(response) = serde_json::from_slice::<StateReportResponse>(&answer.body)
+        let mut new_targets_by_replica = Vec::new();
+        while new_targets_by_replica.len() < self.required_responses() {
+            let (_, response) = responses.next().await?;
+            if let Ok(response) = response
+                && response.status.is_success()
+                && let Ok(parsed) = serde_json::from_slice::<StateReportResponse>(&response.body)
             {
-                news.push(BTreeSet::from_iter(response.news));
+                new_targets_by_replica.push(BTreeSet::from_iter(parsed.news));
             }
         }
         // Every replica needs the report to see that the agent is alive.
-        asked.detach();
-        Some(news)
+        responses.detach();
+        Some(new_targets_by_replica)
     }
 }

@@ -21,20 +21,22 @@ const LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(2), body_bytes: MAX_ENVELOPE_BYTES };
 
 impl AgentReplicaClient {
+    /// Asks the replicas what the plan assumes (its premise), and whether its symptom is over. Each part of
+    /// the result needs f + 1 equal responses, and is empty or false otherwise.
     pub(crate) async fn fetch_premise(&self, target: &TargetId, plan: Digest) -> ServedPremise {
         let path =
             format!("{}?target={}&plan={plan}", routes::PREMISE, percent_encode_value(target.as_str()));
         let peers = &self.endpoints().background;
-        let mut asked = self.ask(peers, &path, None, LIMITS);
+        let mut responses = self.ask(peers, &path, None, LIMITS);
         let needed = self.required_responses();
         let mut tally = Tally { needed, outstanding: peers.len(), premises: Vec::new(), gone: 0 };
         while !tally.is_decided()
-            && let Some((_, answer)) = asked.next().await
+            && let Some((_, answer)) = responses.next().await
         {
             let body = answer.as_ref().ok().filter(|answer| answer.status == StatusCode::OK);
             tally.record(body.and_then(|answer| serde_json::from_slice(&answer.body).ok()));
         }
-        asked.detach();
+        responses.detach();
         tally.result()
     }
 }

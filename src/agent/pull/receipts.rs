@@ -22,24 +22,25 @@ pub(crate) struct ReceiptRound {
 impl AgentReplicaClient {
     /// Sends a receipt to all replicas, and returns once f + 1 have given the same response.
     pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> ReceiptRound {
-        let _turn = self.receipt_permits.acquire().await;
+        let _permit = self.receipt_permits.acquire().await;
         let peers = &self.endpoints().receipts;
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
-        let mut asked = self.ask(peers, "/v1/receipts", Some(&receipt.to_json().into()), limits);
+        let mut responses = self.ask(peers, "/v1/receipts", Some(&receipt.to_json().into()), limits);
         let mut round = ReceiptRound::default();
         while round.settled.max(round.queued) < self.required_responses()
-            && let Some((_, answer)) = asked.next().await
+            && let Some((_, answer)) = responses.next().await
         {
             match answer {
                 Ok(answer) => match answer.status {
                     StatusCode::ACCEPTED if awaits_commit(answer) => round.queued += 1,
+                    // A conflict means that the receipt can no longer count, so resending it is pointless.
                     StatusCode::OK | StatusCode::ACCEPTED | StatusCode::CONFLICT => round.settled += 1,
                     _ => round.fault = Some(fault_from_http_status(answer)),
                 },
                 Err(fault) => round.fault = Some(fault.clone()),
             }
         }
-        self.finish_round(asked);
+        self.finish_round(responses);
         round
     }
 }

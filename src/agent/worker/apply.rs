@@ -56,6 +56,7 @@ impl<A: Actuator> TargetWorker<A> {
                 None => return Ok(()),
             },
         };
+        // A plan that the state file already has was reported as verified before.
         let is_new = self.state.plan().is_none_or(|mark| mark.plan.digest() != plan.digest());
         if is_new {
             self.emit_plan_verified(&plan).await?;
@@ -74,6 +75,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.finish_plan(plan, ReceiptOutcome::Noop {}, state, state).await
     }
 
+    /// Sets the target to the plan's state for `aim`, reads it back, and creates the receipt. `before` is the
+    /// state that was just read.
     pub(super) async fn apply(
         &mut self,
         plan: Certified<Plan>,
@@ -82,20 +85,23 @@ impl<A: Actuator> TargetWorker<A> {
     ) -> Result<(), AgentError> {
         let seq = plan.document().seq;
         let state = aim.target_state_for(plan.document());
+        // Save the intent first, so that after a crash the next run reads the target back.
         self.state.start_applying(plan.clone(), before, aim);
         self.save().await?;
         let attempt = self.state.plan().map_or(PlanAttempt::FIRST, |mark| mark.attempt);
-        let set = Box::pin(self.actuator.set(&plan, aim, attempt)).await;
-        // Emit events only after the change. Emitting can block for a long time, and a plan must not be
-        // applied long after it was validated.
+        let result = Box::pin(self.actuator.set(&plan, aim, attempt)).await;
+        // Emit events only after the change: emitting can block, and a plan must not be applied long after it
+        // was validated. A plan that is rolled back was reported as verified before.
         if aim == ApplyGoal::Desired {
             self.emit_plan_verified(&plan).await?;
         }
-        let mut when = if self.actuator.is_atomic() { ChangeTiming::Atomic } else { ChangeTiming::JustNow };
+
+        let mut timing = if self.actuator.is_atomic() { ChangeTiming::Atomic } else { ChangeTiming::JustNow };
         // The engine may still execute a request that timed out.
-        let may_be_applied = set.as_ref().err().is_none_or(EngineLimiter::is_timeout);
+        let may_be_applied = result.as_ref().err().is_none_or(EngineLimiter::is_timeout);
+        // An engine may show a change with a delay. A retry or notification leaves no state to wait for.
         let may_show_late = before.is_persistent() && may_be_applied;
-        match set {
+        match result {
             Ok(()) => {
                 self.last_emitted.notice = Some(plan.digest());
                 self.emit(AgentEvent::Applied { seq, before, state }).await?;
@@ -104,9 +110,10 @@ impl<A: Actuator> TargetWorker<A> {
                 self.engine.back_off(&error);
                 self.engine.back_off_if_timeout(&error);
                 if let ActuatorError::Halfway { .. } = error {
-                    when = ChangeTiming::JustNowPartially;
+                    timing = ChangeTiming::JustNowPartially;
                 } else if error.is_conflict() {
-                    when = ChangeTiming::Atomic;
+                    // The engine rejected the whole request, so it changed nothing.
+                    timing = ChangeTiming::Atomic;
                 }
                 let text = error_chain(&error);
                 // A conflict shows someone else's change, and the next plan starts from it.
@@ -117,14 +124,14 @@ impl<A: Actuator> TargetWorker<A> {
                 self.emit(AgentEvent::TargetFailed { seq, error: text }).await?;
             }
         }
-        self.read_back_and_finish(when, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
+        self.read_back_and_finish(timing, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
     }
 
     /// Reads the target back after a pending change, and records the outcome. While the target shows its
     /// previous state, the read is repeated for up to `period`.
     pub(super) async fn read_back_and_finish(
         &mut self,
-        when: ChangeTiming,
+        timing: ChangeTiming,
         period: Duration,
     ) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan() else { return Ok(()) };
@@ -133,9 +140,11 @@ impl<A: Actuator> TargetWorker<A> {
         let seq = plan.document().seq;
         match self.actuator.has_delivered().await {
             Ok(true) => {}
+            // The engine (KEDA) has not fetched the change yet, so it stays pending until a later round.
             Ok(false) => return Ok(()),
             Err(error) => return self.handle_read_error(seq, &error).await,
         }
+
         let wanted = aim.target_state_for(plan.document());
         let deadline = Instant::now() + period;
         let mut delay = FIRST_READ_BACK_DELAY;
@@ -152,6 +161,7 @@ impl<A: Actuator> TargetWorker<A> {
             }
             delay = delay.saturating_mul(2);
         };
+
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
         match (ReadBackResult::classify(before, wanted, after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {
@@ -164,19 +174,23 @@ impl<A: Actuator> TargetWorker<A> {
                 self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, after).await
             }
             (ReadBackResult::Unchanged, ApplyGoal::Desired | ApplyGoal::Rollback) => {
-                self.handle_unchanged_target(plan, aim, when, after).await
+                self.handle_unchanged_target(plan, aim, timing, after).await
             }
-            // A person may have set this state during the write, so it is never undone.
+            // The target is in neither the old nor the new state. A person may have set it during the write,
+            // so it is never undone.
             (ReadBackResult::Elsewhere, ApplyGoal::Desired) => {
-                let why = match when {
+                let why = match timing {
                     // The write itself may have gone wrong, so the target must back off.
                     ChangeTiming::JustNow | ChangeTiming::JustNowPartially => Refusal::TargetFailed,
+                    // The write was all or nothing, or is long past, so the state counts as someone else's
+                    // change.
                     ChangeTiming::Atomic | ChangeTiming::Earlier => Refusal::Precondition,
                 };
                 // Equal states make the replicas record a manual change.
                 self.finish_as_refused(plan, why, after, after).await
             }
-            (ReadBackResult::Elsewhere, ApplyGoal::Rollback) if matches!(when, ChangeTiming::Atomic) => {
+            // An atomic rollback cannot have produced this state, so someone else did.
+            (ReadBackResult::Elsewhere, ApplyGoal::Rollback) if matches!(timing, ChangeTiming::Atomic) => {
                 self.finish_as_refused(plan, Refusal::Precondition, before, after).await
             }
             (ReadBackResult::Elsewhere, ApplyGoal::Rollback)
@@ -197,21 +211,25 @@ impl<A: Actuator> TargetWorker<A> {
         self.finish_plan(plan, ReceiptOutcome::Refused { why }, before, after).await
     }
 
+    /// Handles a target that still has its previous `state` after an attempt to change it.
     async fn handle_unchanged_target(
         &mut self,
         plan: Certified<Plan>,
         aim: ApplyGoal,
-        when: ChangeTiming,
+        timing: ChangeTiming,
         state: DesiredState,
     ) -> Result<(), AgentError> {
-        match (when, aim) {
+        match (timing, aim) {
             (ChangeTiming::JustNow | ChangeTiming::Atomic, ApplyGoal::Desired) => {
                 self.finish_as_refused(plan, Refusal::TargetFailed, state, state).await
             }
+            // Some tasks were retried, which the target's state does not show.
             (ChangeTiming::JustNowPartially, ApplyGoal::Desired) => {
                 self.emit(AgentEvent::DoneInPart { seq: plan.document().seq }).await?;
                 self.finish_plan(plan, ReceiptOutcome::Partial {}, state, state).await
             }
+            // An interrupted change may never have been sent, and a failed rollback is still needed. Neither
+            // gets a receipt, so that the step is decided again.
             (ChangeTiming::Earlier, ApplyGoal::Desired) | (_, ApplyGoal::Rollback | ApplyGoal::Revert) => {
                 self.state.record_target_unchanged();
                 self.save().await
@@ -219,6 +237,7 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
+    /// Emits the event and creates the receipt for a plan that was rolled back because the heads are stale.
     pub(super) async fn finish_rollback(
         &mut self,
         plan: Certified<Plan>,
@@ -237,6 +256,7 @@ impl<A: Actuator> TargetWorker<A> {
         .await
     }
 
+    /// Creates the receipt for a plan, and marks the plan as done.
     pub(super) async fn finish_plan(
         &mut self,
         plan: Certified<Plan>,
@@ -254,6 +274,7 @@ impl<A: Actuator> TargetWorker<A> {
         .await
     }
 
+    /// Saves the plan's progress, puts its signed receipt in the outbox, and releases the engine permit.
     pub(super) async fn finish_plan_with_progress(
         &mut self,
         plan: Certified<Plan>,
@@ -264,17 +285,21 @@ impl<A: Actuator> TargetWorker<A> {
     ) -> Result<(), AgentError> {
         self.permit = None;
         self.changed_at = wall_clock();
-        let every = self.context.observation_interval(&self.rounds.borrow());
-        self.next_routine_read = Some(Instant::now() + Duration::from_millis(every.as_millis()));
+        // The target was just read, so its next periodic read can wait for a whole interval.
+        let interval = self.context.observation_interval(&self.rounds.borrow());
+        self.next_routine_read = Some(Instant::now() + Duration::from_millis(interval.as_millis()));
         self.report_observed_state(TargetReadResult::Served, self.changed_at);
+        // Keep reporting an engine error only if it explains why this plan failed.
         let is_applied = matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
         let failed_plan = if is_applied { None } else { Some(plan.document().seq) };
         self.context.observations.forget_error(&self.trust.target, failed_plan);
-        let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
+
+        let details = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
-        let receipt = self.state.record_outcome(plan, progress, account, &self.context.key).clone();
+        let receipt = self.state.record_outcome(plan, progress, details, &self.context.key).clone();
         self.save().await?;
         self.save_envelope("receipt.json", &receipt)?;
+        // A full outbox drops its oldest receipt.
         let lost = self.state.lost_receipts();
         if lost == lost_before { Ok(()) } else { self.emit(AgentEvent::ReceiptLost { lost }).await }
     }

@@ -33,18 +33,24 @@ impl WorkerPermission {
 }
 
 impl<A: Actuator> TargetWorker<A> {
+    /// Decides from the shard's roster whether the worker may still serve its target. A single-target agent
+    /// also pins the first owner that it sees.
     pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
-        let is_of_fleet = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
+        let is_fleet_agent = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
+        // No head lists the target. A single-target agent may not have received its first head yet.
         let Some(shard) = shard else {
-            if !is_of_fleet {
+            if !is_fleet_agent {
                 return Ok(WorkerPermission::Act);
             }
             self.emit_idle_reason(IdleReason::Removed).await?;
             return Ok(WorkerPermission::Exit);
         };
+
         let has_digest = shard.head.as_ref().is_some_and(|head| head.document().roster.is_some());
-        let needs_roster = is_of_fleet || has_digest;
+        // A single-target agent was given its target by name, so it waits only for a roster that the head
+        // refers to.
+        let needs_roster = is_fleet_agent || has_digest;
         if needs_roster && shard.head.is_some() && !shard.is_roster_confirmed() {
             return Ok(WorkerPermission::AwaitRoster);
         }
@@ -59,7 +65,9 @@ impl<A: Actuator> TargetWorker<A> {
             .await?;
             return Ok(WorkerPermission::Wait);
         }
+
         Ok(match (&mut self.grant, entry) {
+            // Without a roster entry, there is no owner to check.
             (TargetAuthorization::OneTarget { .. }, None) => WorkerPermission::Act,
             (TargetAuthorization::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
             (TargetAuthorization::OneTarget { owners }, Some(entry)) => {
@@ -88,13 +96,15 @@ impl<A: Actuator> TargetWorker<A> {
             (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, None) => {
                 WorkerPermission::Wait
             }
+            // The owner, keys or labels differ from those that the worker was created with.
             (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, Some(_)) => {
                 WorkerPermission::Exit
             }
         })
     }
 
-    /// Returns whether the target is a member that the agent's own lists do not allow it to change.
+    /// Returns whether the target is a pattern's member that must not be changed, because the agent's own
+    /// list of the engine lacks it or is overdue.
     pub(super) fn is_unlisted(&self, are_heads_stale: bool) -> bool {
         let target = &self.trust.target;
         let view = self.rounds.borrow();
@@ -105,7 +115,8 @@ impl<A: Actuator> TargetWorker<A> {
         if lists.lacks(pattern, target) {
             return true;
         }
-        // An agent that starts during an outage learns of no pattern, but must still roll back.
+        // An agent that starts during an outage cannot list anything, but must still roll back on stale
+        // heads.
         !are_heads_stale && lists.is_due(pattern, self.context.stopwatch.elapsed())
     }
 

@@ -32,26 +32,30 @@ impl<A: Actuator> TargetWorker<A> {
     pub(super) fn report_observed_state(&self, found: TargetReadResult, at: UnixMillis) {
         let target = &self.trust.target;
         let entry = self.head.as_ref().and_then(|head| find_head_entry(head.document(), target));
-        let is_listed =
+        // Replicas that are too old to serve rosters do not accept state reports either.
+        let has_roster_entry =
             self.rounds.borrow().shard_of(target).is_some_and(|shard| shard.roster.entry(target).is_some());
-        if is_listed && let Some(entry) = entry {
+        if has_roster_entry && let Some(entry) = entry {
             self.context.observations.record(target, TargetObservation { seq: entry.seq, at, found });
         }
     }
 
     /// Performs the periodic read of the target's state if one is due.
     pub(super) async fn observe_if_due(&mut self, idle: IdleReason) -> Result<(), AgentError> {
-        if !idle.has_nothing_to_apply() {
-            self.context.observations.forget(&self.trust.target);
-            self.next_routine_read = None;
+        let could_apply_plans = idle.has_nothing_to_apply();
+        // A report shows that the target has a working agent, so one that cannot act must not send any.
+        if !could_apply_plans {
+            self.stop_observing();
             return Ok(());
         }
+        // Postpone the read until the receipts are sent, or the cluster could take the agent's change for a
+        // manual one.
         if !self.state.outbox().is_empty() {
             return Ok(());
         }
         if self.next_routine_read.is_none_or(|due| Instant::now() >= due) {
-            let every = self.context.observation_interval(&self.rounds.borrow());
-            self.observe(idle, every).await?;
+            let interval = self.context.observation_interval(&self.rounds.borrow());
+            self.observe(idle, interval).await?;
         }
         // If the read could not start, the due time is still in the past, so enforce a minimum delay.
         if let Some(due) = self.next_routine_read {
@@ -60,31 +64,36 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(())
     }
 
-    /// Reads the target's state and reports it. `every` is the interval between two such reads.
-    async fn observe(&mut self, idle: IdleReason, every: Millis) -> Result<(), AgentError> {
+    /// Reads the target's state, reports it, and schedules the next read after `interval`. If someone else
+    /// has changed the target since its plan, it creates a receipt instead of a report.
+    async fn observe(&mut self, idle: IdleReason, interval: Millis) -> Result<(), AgentError> {
         let in_force = self.plan_in_force(idle);
         let probe =
             self.plan_for_state_read().or_else(|| in_force.as_ref().map(|(plan, _)| plan.document().clone()));
+        // Without a roster entry or a plan, the kind of state to read is unknown.
         let Some(probe) = probe else {
             self.next_routine_read = None;
             return Ok(());
         };
-        let due = |read_at: UnixMillis| {
-            let wait = read_at.plus(every).since(wall_clock()).min(every);
+        let next_read_after = |read_at: UnixMillis| {
+            let wait = read_at.plus(interval).since(wall_clock()).min(interval);
             Instant::now() + Duration::from_millis(wait.as_millis())
         };
+        // Retries and notifications have no state to read, so only report that the target has an agent.
         if !probe.desired.is_persistent() {
-            self.next_routine_read = Some(due(wall_clock()));
+            self.next_routine_read = Some(next_read_after(wall_clock()));
             self.report_observed_state(TargetReadResult::Served, wall_clock());
             return Ok(());
         }
+
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
-        let Some(read) = self.read_rate_limited(&probe, every).await else { return Ok(()) };
+        let Some(read) = self.read_rate_limited(&probe, interval).await else { return Ok(()) };
         let read_at = read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at);
-        self.next_routine_read = Some(due(read_at).max(Instant::now() + MIN_POLL_INTERVAL));
+        self.next_routine_read = Some(next_read_after(read_at).max(Instant::now() + MIN_POLL_INTERVAL));
         let ListedTargetState { state, at } = match read {
             Ok(listed) => listed,
             Err(error) => {
+                // Repeated timeouts of one target do not show that the engine is overloaded.
                 if !self.breaker.is_down() {
                     self.engine.back_off_if_timeout(&error);
                 }
@@ -93,6 +102,8 @@ impl<A: Actuator> TargetWorker<A> {
             }
         };
         attempt.record_success();
+
+        // The engine's list changed while it was read, and may have skipped the target.
         let Some(state) = state else { return Ok(()) };
         if at <= self.changed_at {
             return Ok(()); // The list predates the latest receipt, so the state may be outdated.
@@ -127,8 +138,8 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(());
         }
         self.emit(AgentEvent::Moved { seq: plan.document().seq, before: expected, state }).await?;
-        // Under rules version 3, equal before and after states show that the agent itself changed nothing
-        // (FOLD-S2).
+        // FOLD-S2: from rules 3, whose heads have a roster digest, equal states before and after show that
+        // the agent itself changed nothing.
         let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
         let before = if has_roster { state } else { expected };
         self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, state).await

@@ -64,6 +64,7 @@ impl<A: Actuator> TargetWorker<A> {
         aim: ApplyGoal,
     ) -> Result<Confirmation, AgentError> {
         let started = Instant::now();
+        // The engine could not answer recently, and its backoff is not over.
         if let Some(at) = self.premise_retry_at.filter(|at| started < *at) {
             self.schedule_retry(at);
             return Ok(Confirmation::Unconfirmed);
@@ -71,6 +72,7 @@ impl<A: Actuator> TargetWorker<A> {
         let check = self.run_unless_interrupted(self.check_premise(&plan, aim)).await;
         let retries = std::mem::take(&mut self.premise_retries);
         match check {
+            // The target may have changed during a slow check, so the caller must read it again.
             Some(PremiseCheck::Holds) if started.elapsed() > MAX_READ_AGE => {
                 return Ok(Confirmation::ConfirmedSlowly);
             }
@@ -82,23 +84,28 @@ impl<A: Actuator> TargetWorker<A> {
                 self.premise_retries = retries + 1;
                 self.postpone_plan(plan.document(), error).await?;
             }
-            // Without a receipt, the replicas would plan again and again, and never page.
+            // The retries are used up. Without a receipt, the replicas would plan again and again, and never
+            // page.
             Some(PremiseCheck::Unknown(_)) => {
                 self.refuse_plan(plan, Refusal::TargetFailed, Some(state)).await?;
             }
-            // A broken record must not keep a target paused for good.
+            // An unreadable record of who paused the target must not keep it paused for good.
             Some(PremiseCheck::UnknownPauser(_)) => return Ok(Confirmation::ConfirmedSlowly),
+            // A new head or a shutdown interrupted the check.
             None => {}
         }
         Ok(Confirmation::Unconfirmed)
     }
 
+    /// Checks that the symptom behind a plan still holds, and that a resume does not undo someone else's
+    /// pause.
     async fn check_premise(&self, plan: &Certified<Plan>, aim: ApplyGoal) -> PremiseCheck {
         let document = plan.document();
         let resumes = aim.target_state_for(document) == (DesiredState::Running {});
         if aim != ApplyGoal::Desired || matches!(document.reason, PlanReason::Rollback | PlanReason::Fallback)
         {
-            // These have no symptom and never undo a person's pause, so the replicas have nothing to add.
+            // Rollbacks and fallbacks have no symptom, so the replicas are not asked. They never undo a
+            // person's pause.
             return if resumes { self.check_last_pause().await } else { PremiseCheck::Holds };
         }
         let answers_symptom = document.desired.is_persistent()
@@ -111,14 +118,15 @@ impl<A: Actuator> TargetWorker<A> {
         if has_gone {
             return PremiseCheck::Gone("the replicas have read that its symptom is over".to_owned());
         }
-        let in_engine = match &premise.gauge {
+        let gauge_check = match &premise.gauge {
             Some(gauge) => self.check_gauge(gauge).await,
             None => PremiseCheck::Holds,
         };
-        if in_engine == PremiseCheck::Holds && resumes && premise.resumes_own_pause {
+        // The plan assumes that quorate paused the target, but a person may have paused it again since.
+        if gauge_check == PremiseCheck::Holds && resumes && premise.resumes_own_pause {
             return self.check_last_pause().await;
         }
-        in_engine
+        gauge_check
     }
 
     async fn check_last_pause(&self) -> PremiseCheck {
@@ -129,7 +137,8 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
-    /// Reads a watcher's gauge of the target's own object from its engine, if the agent has a connection that can.
+    /// Reads the gauge behind a symptom directly from the target's engine. The premise counts as holding if
+    /// the agent has no engine that can provide this gauge.
     async fn check_gauge(&self, premise: &GaugePremise) -> PremiseCheck {
         let target = &self.trust.target;
         let labels = self
@@ -146,19 +155,22 @@ impl<A: Actuator> TargetWorker<A> {
             lister.selects(target, &labels) && gauge.may_exist_in(lister.client.engine(), object)
         };
         for lister in listers.filter(can_read) {
-            let what = format!("{} of {object}", premise.name);
+            let description = format!("{} of {object}", premise.name);
             return match read_gauge(&lister.client, gauge, object).await {
+                // Another of the agent's engines may have the object.
                 Ok(GaugeReading::NoSuchObject) => continue,
                 Ok(GaugeReading::Value(value))
                     if premise.is_ended_by(Interval::point(Quantity::from_u64(value))) =>
                 {
-                    PremiseCheck::Gone(format!("{what} is {value} in the engine"))
+                    PremiseCheck::Gone(format!("{description} is {value} in the engine"))
                 }
                 Ok(GaugeReading::Value(_)) => PremiseCheck::Holds,
                 Ok(GaugeReading::Unknown) => {
-                    PremiseCheck::Unknown(format!("the engine does not show {what}"))
+                    PremiseCheck::Unknown(format!("the engine does not show {description}"))
                 }
-                Err(error) => PremiseCheck::Unknown(format!("cannot read {what}: {}", error_chain(&error))),
+                Err(error) => {
+                    PremiseCheck::Unknown(format!("cannot read {description}: {}", error_chain(&error)))
+                }
             };
         }
         PremiseCheck::Holds
@@ -178,7 +190,7 @@ impl<A: Actuator> TargetWorker<A> {
         self.refuse_plan(plan, Refusal::Precondition, Some(state)).await
     }
 
-    /// Leaves the plan for a later round.
+    /// Leaves the plan for a later round, and reports the error that prevented its check.
     async fn postpone_plan(&mut self, plan: &Plan, error: String) -> Result<(), AgentError> {
         let at = Instant::now() + RETRY_DELAY;
         self.premise_retry_at = Some(at);
@@ -206,7 +218,8 @@ fn find_own_gauge<'a>(
     let object = premise.attributes.get(gauge.label())?;
     let is_own =
         target.as_str().ends_with(&format!("/{object}")) || labels.values().any(|value| value == object);
-    // Only the watcher remembers resumes, so the agent may count more attempts, but never fewer.
+    // Only the watcher remembers resumes, so the agent may count more failed attempts than it, but never
+    // fewer. That count can therefore only disprove a condition of the form "above".
     let is_comparable = premise.is_above || gauge != EngineGauge::Pipeline(PipelineGauge::FailedAttempts);
     (is_own && is_comparable).then_some((gauge, object))
 }

@@ -35,6 +35,8 @@ impl<A: Actuator> TargetWorker<A> {
                     Instant::now() + MIN_POLL_INTERVAL
                 };
                 self.schedule_retry(at);
+                // Report a delay if too few replicas have the receipt, or if they have queued it for too
+                // long.
                 let error = if replicas + round.queued < needed {
                     round.fault.map_or_else(String::new, |fault| fault.why)
                 } else if self.receipt_backoff.delay >= COMMIT_PATIENCE {
@@ -48,6 +50,7 @@ impl<A: Actuator> TargetWorker<A> {
                 }
                 return Ok(());
             }
+
             self.last_emitted.receipt_delayed = false;
             self.receipt_backoff = Backoff::default();
             self.state.remove_accepted_receipt();

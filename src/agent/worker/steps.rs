@@ -39,6 +39,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// worker and its steps are boxed so that an idle target uses little memory.
     pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
         while !self.context.halt.borrow().is_halted() {
+            // First finish any change that an earlier round or run left pending.
             Box::pin(self.read_back_and_finish(ChangeTiming::Earlier, std::time::Duration::ZERO)).await?;
             self.permit = None;
             let retry_at = self.retry_at.take();
@@ -76,7 +77,7 @@ impl<A: Actuator> TargetWorker<A> {
         let mut observed = None;
         let mut previous_basis = None;
         // The plan and the goal whose premise has been checked in this round.
-        let mut confirmed = None;
+        let mut premise_checked_for = None;
         for _ in 0..STEPS_PER_ROUND {
             let has_new_head = self.copy_latest_roots_and_head().await?;
             let basis = self.decision_basis(self.head.as_deref(), self.freshness);
@@ -84,12 +85,14 @@ impl<A: Actuator> TargetWorker<A> {
                 return Ok(());
             }
             let is_unlisted = self.is_unlisted(basis.are_heads_stale);
+            // The head has changed for this target, so the fetched plan and the state read for it are
+            // outdated.
             if previous_basis.as_ref() != Some(&basis) {
                 plan = None;
                 observed = None;
                 previous_basis = Some(basis);
             }
-            let now = DecisionInputs {
+            let inputs = DecisionInputs {
                 head: self.head.as_deref(),
                 plan: plan.as_deref(),
                 observed,
@@ -97,7 +100,9 @@ impl<A: Actuator> TargetWorker<A> {
                 monotonic: self.context.stopwatch.elapsed(),
                 wall: wall_clock(),
             };
-            match decide_next_step(&self.trust, &self.state, &now) {
+            match decide_next_step(&self.trust, &self.state, &inputs) {
+                // The agent's own list of the engine does not confirm this member, so it is treated as
+                // stopped.
                 Fetch { .. } | Read(_) | Apply { .. } if is_unlisted => {
                     return Box::pin(self.observe_if_due(IdleReason::Hold)).await;
                 }
@@ -107,8 +112,8 @@ impl<A: Actuator> TargetWorker<A> {
                         return Ok(());
                     }
                 }
-                Read(of) => {
-                    observed = self.read_target_state(&of, Priority::Normal).await?;
+                Read(plan_to_read) => {
+                    observed = self.read_target_state(&plan_to_read, Priority::Normal).await?;
                     if observed.is_none() {
                         return Ok(());
                     }
@@ -122,9 +127,10 @@ impl<A: Actuator> TargetWorker<A> {
                     return self.emit_document_refused(refusal.to_string()).await;
                 }
                 Stop(proof) => return self.context.halt_on_contradiction(*proof),
-                // The check can take seconds, so the step is decided again after it.
-                Apply { plan, before, aim } if confirmed != Some((plan.digest(), aim)) => {
-                    confirmed = Some((plan.digest(), aim));
+                // Check the plan's premise before the write. That can take seconds, so the step is then
+                // decided again.
+                Apply { plan, before, aim } if premise_checked_for != Some((plan.digest(), aim)) => {
+                    premise_checked_for = Some((plan.digest(), aim));
                     match Box::pin(self.confirm_premise(*plan, before, aim)).await? {
                         Confirmation::Confirmed => {}
                         Confirmation::ConfirmedSlowly => observed = None,
@@ -142,6 +148,7 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(())
     }
 
+    /// Returns whether the worker may take a step now, and notes whether it must exit.
     async fn may_take_step(&mut self, has_new_head: bool, are_heads_stale: bool) -> Result<bool, AgentError> {
         let permission = self.check_permission().await?;
         self.should_exit = permission == WorkerPermission::Exit;
@@ -152,10 +159,11 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(!self.stays_on_hold(has_new_head, are_heads_stale) && !self.context.halt.borrow().is_halted())
     }
 
-    /// Returns whether a hold under stale heads lasts. Only a new head can end it, and deciding again would mean
-    /// parsing the old head again.
+    /// Returns whether a target that is on hold because of stale heads stays on hold. Only a new head can end
+    /// that, so the old one need not be parsed again.
     fn stays_on_hold(&mut self, has_new_head: bool, are_heads_stale: bool) -> bool {
         let is_held = self.last_emitted.idle == Some(IdleReason::StaleOnHold);
+        // The new head ends the hold, so a later one is reported again.
         if is_held && has_new_head {
             self.last_emitted.idle = None;
         }
@@ -175,29 +183,36 @@ impl<A: Actuator> TargetWorker<A> {
             self.trust.roots = roots;
             self.save_root()?;
         }
-        let refused = self.context.rejected_head_count();
-        self.state.count_refused_documents(refused - self.refused_heads);
-        self.refused_heads = refused;
+
+        // Add the heads rejected since the last call to the count that the target's receipts carry.
+        let rejected_heads = self.context.rejected_head_count();
+        self.state.count_refused_documents(rejected_heads - self.refused_heads);
+        self.refused_heads = rejected_heads;
+
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
-        let has_risen = self.state.store_shared_head_if_newer(&mark);
-        if has_risen && self.context.scope == AgentScope::One {
+        let is_newer_head = self.state.store_shared_head_if_newer(&mark);
+        // In a fleet agent, the follower saves the head instead.
+        if is_newer_head && self.context.scope == AgentScope::One {
             self.save().await?;
             // A new head shows that the cluster is up, and one target's receipts add little load, so reset
             // the backoff.
             self.receipt_backoff = Backoff::default();
         }
-        // AGENT-2: a state file moved here from a single-target agent may have a newer head than the
-        // follower.
+        // AGENT-2: never act on a head older than the saved one. A state file moved here from a single-target
+        // agent may have a newer head than the follower.
         self.head = head.filter(|head| self.state.head().is_some_and(|own| own.digest == head.digest()));
         self.trust.shard = mark.shard;
         self.freshness = freshness;
-        Ok(has_risen)
+        Ok(is_newer_head)
     }
 
+    /// Fetches the envelope of a certified plan. Returns `None` if the agent halts, or if no replica has a
+    /// valid copy, in which case a retry is scheduled.
     async fn fetch_plan(&mut self, seq: CycleNumber, digest: Digest) -> Result<Option<Vec<u8>>, AgentError> {
+        // Other targets can use the engine while this one waits for the replicas.
         self.permit = None;
         let roots = &self.trust.roots;
-        let fetched = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, |envelope| {
+        let fetching = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, |envelope| {
             Certified::<Plan>::verify_with_any_committee(envelope, roots.committees())
                 .map(|_| envelope.to_vec())
                 .map_err(|error| {
@@ -209,7 +224,7 @@ impl<A: Actuator> TargetWorker<A> {
         });
         let mut fetched = tokio::select! {
             () = self.context.wait_for_halt(AgentHaltState::is_halted) => return Ok(None),
-            fetched = fetched => fetched,
+            fetched = fetching => fetched,
         };
         self.state.count_refused_documents(self.context.emit_faults(&fetched).await?);
         if fetched.accepted.is_empty() {
@@ -224,11 +239,13 @@ impl<A: Actuator> TargetWorker<A> {
     /// Saves `proof`, which shows that the quorum signed conflicting documents, and sends the pending
     /// receipts to the replicas.
     async fn stop_on_contradiction(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
+        // A fleet agent saves and reports the proof once for all of its targets.
         if self.context.scope == AgentScope::One {
             self.state.stop_on_equivocation(proof.clone());
             self.save().await?;
             self.context.emit_contradiction(proof).await?;
         }
+        // If an earlier run found the conflict, it has already created the receipt.
         if !self.was_stopped_at_start {
             self.create_contradiction_receipt().await?;
             self.permit = None;
@@ -241,7 +258,7 @@ impl<A: Actuator> TargetWorker<A> {
             }
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
         }
-        // The report of the conflict must not wait for the commit of older receipts.
+        // Older receipts are still not committed. Send the newest, which reports the conflict, out of order.
         if let [_, .., newest] = self.state.outbox() {
             self.context.replicas.send_receipt(newest).await;
         }
@@ -252,6 +269,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// recorded progress of that plan is unchanged.
     async fn create_contradiction_receipt(&mut self) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan().cloned() else { return Ok(()) };
+        // A change that has not been read back has no known outcome yet, so it gets no receipt.
         if let PlanProgress::Applying { .. } = mark.progress {
             return Ok(());
         }

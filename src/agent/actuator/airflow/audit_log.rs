@@ -31,8 +31,8 @@ struct Parameters {
 }
 
 impl Entry {
-    /// Agents send a mask, and the web interface and the command line do not. The user's name cannot decide, because
-    /// a target may have several agents with their own logins.
+    /// Names the user who made this change, unless an agent made it. Only agents send an `update_mask`. The
+    /// user's name cannot decide, because a target may have several agents with their own logins.
     fn describe_other_author(&self) -> Option<String> {
         let parameters =
             self.extra.as_deref().and_then(|extra| serde_json::from_str::<Parameters>(extra).ok());
@@ -41,12 +41,13 @@ impl Entry {
     }
 }
 
+/// Returns who paused the DAG last, unless it was an agent or the audit log does not show it.
 pub(super) async fn find_other_pauser(api: &AirflowApi, dag: &str) -> Result<Option<String>, ActuatorError> {
     let path = format!("/api/v2/eventLogs?dag_id={}&{QUERY}", percent_encode_value(dag));
     let doing = format!("read who paused Airflow DAG {dag}");
     match api.call::<EventLogs>(&doing, Method::GET, &path, None).await {
         Ok(logs) => Ok(logs.event_logs.first().and_then(Entry::describe_other_author)),
-        // Asking again would not help, and the login is no worse than one without an audit log.
+        // The login may not read the audit log. A retry would not help, so the log counts as empty.
         Err(ActuatorError::EngineRefused { status, .. })
             if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS =>
         {

@@ -81,12 +81,19 @@ enum AirflowListEntry {
     Other(IgnoredAny),
 }
 
+/// Whether a page was the last one of its list.
+enum PageRead {
+    MoreFollow,
+    Last,
+}
+
 impl AirflowListCache {
     pub(super) fn new(path: &'static str) -> Self {
         Self { path, scans: Mutex::default() }
     }
 
-    /// Returns the state of the DAG or pool called `name`. `target` describes it in errors.
+    /// Returns the state of the DAG or pool called `name`, and first reads the list again if it is `max_age`
+    /// old. `target` describes the DAG or pool in errors.
     pub(super) async fn find_target_state(
         &self,
         api: &AirflowApi,
@@ -95,18 +102,18 @@ impl AirflowListCache {
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Result<ListedTargetState, ActuatorError> {
-        let asked = Instant::now();
+        let called_at = Instant::now();
         let mut scans = self.scans.lock().await;
         // Measure the age at the time of the call. Otherwise a list that takes longer than `max_age` to read
         // would be read again for every target.
         let is_old = |scan: &ListScan| {
-            asked.saturating_duration_since(scan.started).as_millis() >= max_age.as_millis().into()
+            called_at.saturating_duration_since(scan.started).as_millis() >= max_age.as_millis().into()
         };
         while scans.finished.as_ref().is_none_or(|finished| is_old(&finished.scan)) {
             let scan = scans.running.get_or_insert_with(ListScan::start);
             let error = match self.read_page(api, engine, scan).await {
-                Ok(false) => continue,
-                Ok(true) => None,
+                Ok(PageRead::MoreFollow) => continue,
+                Ok(PageRead::Last) => None,
                 Err(error) => {
                     engine.back_off(&error);
                     scan.failures += 1;
@@ -118,9 +125,11 @@ impl AirflowListCache {
             };
             scans.finished = scans.running.take().map(|scan| FinishedScan { scan, error });
         }
+
         let FinishedScan { scan, error } =
             scans.finished.as_ref().expect("the loop exits only after a scan has finished");
         let problem = match (error, scan.states.get(name)) {
+            // A state that was read is valid even if a later page failed.
             (_, Some(Some(state))) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
             // The scan may have skipped the target, so its absence is no error.
             (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
@@ -135,18 +144,19 @@ impl AirflowListCache {
         Err(ActuatorError::WrongAnswer { doing: format!("read {target}"), problem })
     }
 
-    /// Fetches the next page of the DAG or pool list, and returns whether it was the last page.
+    /// Fetches the next page of the DAG or pool list, and adds its entries to `scan`.
     async fn read_page(
         &self,
         api: &AirflowApi,
         engine: &EngineLimiter,
         scan: &mut ListScan,
-    ) -> Result<bool, ActuatorError> {
+    ) -> Result<PageRead, ActuatorError> {
         let _permit = engine.acquire_for_periodic_read().await;
         let path = page_path(self.path, scan.offset);
         let Page::<AirflowListEntry> { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         let previous_total = scan.total.replace(total_entries);
+        // If the total has changed, entries have moved between pages, and the scan may miss some.
         scan.has_shifted |= previous_total.is_some_and(|total| total != total_entries);
         scan.offset += entries.len();
         scan.failures = 0;
@@ -154,11 +164,12 @@ impl AirflowListCache {
         scan.states.extend(entries.into_iter().filter_map(|entry| match entry {
             AirflowListEntry::Dag { dag_id, is_paused } => Some((dag_id, Some(switch_state(is_paused)))),
             AirflowListEntry::Pool { name, slots } => {
+                // An unlimited pool has -1 slots, and so no state.
                 Some((name, u32::try_from(slots).ok().map(|slots| DesiredState::Slots { slots })))
             }
             AirflowListEntry::Other(_) => None,
         }));
-        Ok(is_last)
+        Ok(if is_last { PageRead::Last } else { PageRead::MoreFollow })
     }
 }
 

@@ -115,6 +115,7 @@ impl AirflowActuator {
         }
         settings.target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &settings.login;
+        // An unreadable secret must fail at startup, and not with the first plan.
         secret.read()?;
         Ok(Self {
             api: api.unwrap_or_else(|| settings.open_api(Endpoint::new(client.clone(), url))),
@@ -174,7 +175,8 @@ impl AirflowActuator {
         Ok(())
     }
 
-    /// Checks the version like [`Self::check_version_support`], and returns the warning about an untested one.
+    /// Checks the version like [`Self::check_version_support`], and returns the warning about an untested
+    /// one. For a DAG, it also logs what a pause does to active runs.
     pub async fn find_version_warning(&self) -> Result<Option<String>, ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
@@ -187,21 +189,23 @@ impl AirflowActuator {
         let doing = "read the Airflow version";
         let AirflowVersionResponse { version } =
             self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
-        if SUPPORTED_VERSION_PREFIXES.iter().any(|tried| version.starts_with(tried)) {
+        if SUPPORTED_VERSION_PREFIXES.iter().any(|prefix| version.starts_with(prefix)) {
             return Ok(None);
         }
-        let tried = "only 3.0 to 3.4 are known to work";
+        let supported = "only 3.0 to 3.4 are known to work";
+        // A retry cannot be read back, so a version that handles it differently would go unnoticed.
         if matches!(self.target, AirflowTarget::FailedTasks(_)) {
             let problem = format!(
-                "Airflow is version {version}, but {tried}; next: retry the tasks manually, or use a \
+                "Airflow is version {version}, but {supported}; next: retry the tasks manually, or use a \
                  quorate release that supports this version"
             );
             return Err(ActuatorError::WrongAnswer { doing: "retry Airflow tasks".to_owned(), problem });
         }
-        Ok(Some(format!("Airflow is version {version}, but {tried}")))
+        Ok(Some(format!("Airflow is version {version}, but {supported}")))
     }
 
-    /// Returns the kind of objects that it changes, and whether the login may do that.
+    /// Returns a description of the kind of object that the actuator changes, and whether its login may
+    /// change them.
     #[doc(hidden)]
     pub async fn find_permission(&self) -> (&'static str, Permission) {
         let client = EngineClient::for_airflow(&self.api);
@@ -218,6 +222,7 @@ impl AirflowActuator {
         }
     }
 
+    /// Returns the pool and its number of slots. Fails for an unlimited pool, which has -1 slots.
     async fn get_pool(&self, name: &str) -> Result<(AirflowPoolResponse, u32), ActuatorError> {
         let doing = format!("read Airflow pool {name}");
         let path = format!("/api/v2/pools/{}", percent_encode_value(name));
@@ -241,6 +246,8 @@ impl AirflowActuator {
     }
 
     async fn set_slots(&self, name: &str, slots: u32) -> Result<(), ActuatorError> {
+        // Except for the default pool, Airflow requires `pool` and `include_deferred`, so they are written
+        // back.
         let body = if name == DEFAULT_POOL {
             json!({ "slots": slots })
         } else {
@@ -271,56 +278,61 @@ impl AirflowActuator {
         TaskFailurePeriod { after, until }
     }
 
-    /// Returns the first page of tasks that failed in the period `span`, oldest first, and their total count.
+    /// Returns the first page of tasks that failed in `period`, oldest first, and their total count.
     async fn list_failed_tasks(
         &self,
-        id: &str,
-        span: TaskFailurePeriod,
+        dag: &str,
+        period: TaskFailurePeriod,
     ) -> Result<AirflowTasksResponse, ActuatorError> {
         let path = format!(
             "/api/v2/dags/{}/dagRuns/~/taskInstances?state=failed&end_date_gte={}&end_date_lte={}\
              &order_by=end_date&limit={MAX_RETRIED_TASKS}",
-            percent_encode_value(id),
-            format_time_just_after(span.after),
-            Utc(span.until).to_rfc_3339(),
+            percent_encode_value(dag),
+            format_time_just_after(period.after),
+            Utc(period.until).to_rfc_3339(),
         );
-        self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
+        self.api.call(&format!("read the failed tasks of Airflow DAG {dag}"), Method::GET, &path, None).await
     }
 
-    /// Clears the Airflow tasks that failed in the period `span`, and their downstream tasks, so that Airflow
-    /// runs them again. Clears nothing if there are more than `most` such tasks in total.
+    /// Clears the Airflow tasks that failed in `period`, and their downstream tasks, so that Airflow
+    /// runs them again. Clears nothing if there are more than `max_tasks` such tasks in total.
     ///
     /// The tasks are first listed by a dry run and then cleared explicitly, because a DAG run may contain
     /// older failures that the plan does not cover.
     async fn retry_failed_tasks(
         &self,
-        id: &str,
-        span: TaskFailurePeriod,
-        most: u32,
+        dag: &str,
+        period: TaskFailurePeriod,
+        max_tasks: u32,
     ) -> Result<(), ActuatorError> {
-        let doing = format!("retry the failed tasks of Airflow DAG {id}");
-        let failed = self.list_failed_tasks(id, span).await?.into_all_tasks(&doing, most)?;
-        let mut runs: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
+        let doing = format!("retry the failed tasks of Airflow DAG {dag}");
+        let failed = self.list_failed_tasks(dag, period).await?.into_all_tasks(&doing, max_tasks)?;
+        let mut failed_by_run: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for task in &failed {
-            runs.entry(&task.dag_run_id).or_default().push(task.to_task_ids_entry());
+            failed_by_run.entry(&task.dag_run_id).or_default().push(task.to_task_ids_entry());
         }
+
+        // A dry run for each DAG run adds the downstream tasks, which count towards the limit.
         let mut found = 0;
         let mut planned = Vec::new();
-        for (run, tasks) in runs {
+        for (run, tasks) in failed_by_run {
             let mut body = clear_request_body(run, &tasks);
             body["dry_run"] = true.into();
             body["include_downstream"] = true.into();
-            let mut tasks = self.send_clear_request(id, run, &body).await?.into_all_tasks(&doing, most)?;
+            let mut tasks =
+                self.send_clear_request(dag, run, &body).await?.into_all_tasks(&doing, max_tasks)?;
             // Skip other indexes of a mapped task that failed earlier. They are not downstream tasks.
             tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same_task(task)));
             found += tasks.len() as u64;
             planned.push((run, tasks));
         }
-        if found > u64::from(most) {
-            return Err(ActuatorError::TooMany { doing, found, most });
+        if found > u64::from(max_tasks) {
+            return Err(ActuatorError::TooMany { doing, found, most: max_tasks });
         }
+
+        // Check every request before sending the first, so that a refusal leaves nothing half done.
         for (run, tasks) in &planned {
-            self.check_clear_request(id, run, tasks, &doing, most).await?;
+            self.check_clear_request(dag, run, tasks, &doing, max_tasks).await?;
         }
         for (run, tasks) in planned {
             // The tasks may have been cleared externally in the meantime, and Airflow rejects a request
@@ -329,8 +341,8 @@ impl AirflowActuator {
                 continue;
             }
             let body = clear_request_body(run, &to_task_ids_entries(&tasks));
-            if let Err(error) = self.send_clear_request(id, run, &body).await {
-                return Err(self.partial_retry_error(id, span, &failed, run, error).await);
+            if let Err(error) = self.send_clear_request(dag, run, &body).await {
+                return Err(self.partial_retry_error(dag, period, &failed, run, error).await);
             }
         }
         Ok(())
@@ -340,18 +352,19 @@ impl AirflowActuator {
     /// That can only happen if one of `tasks` is a mapped task.
     async fn check_clear_request(
         &self,
-        id: &str,
+        dag: &str,
         run: &str,
         tasks: &[FailedTask],
         doing: &str,
-        most: u32,
+        max_tasks: u32,
     ) -> Result<(), ActuatorError> {
-        if tasks.iter().all(|task| task.map_index < 0) {
+        let has_mapped_task = tasks.iter().any(|task| task.map_index >= 0);
+        if !has_mapped_task {
             return Ok(());
         }
         let mut body = clear_request_body(run, &to_task_ids_entries(tasks));
         body["dry_run"] = true.into();
-        let cleared = self.send_clear_request(id, run, &body).await?.into_all_tasks(doing, most)?;
+        let cleared = self.send_clear_request(dag, run, &body).await?.into_all_tasks(doing, max_tasks)?;
         match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same_task(cleared))) {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
@@ -370,19 +383,23 @@ impl AirflowActuator {
     /// been executed. If that query fails too, only the tasks of the runs cleared earlier are counted.
     async fn partial_retry_error(
         &self,
-        id: &str,
-        span: TaskFailurePeriod,
+        dag: &str,
+        period: TaskFailurePeriod,
         failed: &[FailedTask],
         run: &str,
         error: ActuatorError,
     ) -> ActuatorError {
-        let of = failed.len() as u64;
-        let done = match self.list_failed_tasks(id, span).await {
-            Ok(left) => of.saturating_sub(left.total_entries),
+        let total = failed.len() as u64;
+        let retried = match self.list_failed_tasks(dag, period).await {
+            Ok(still_failed) => total.saturating_sub(still_failed.total_entries),
             // Runs are cleared in the order of their names.
             Err(_) => failed.iter().filter(|task| task.dag_run_id.as_str() < run).count() as u64,
         };
-        if done == 0 { error } else { ActuatorError::Halfway { done, of, source: Box::new(error) } }
+        if retried == 0 {
+            error
+        } else {
+            ActuatorError::Halfway { done: retried, of: total, source: Box::new(error) }
+        }
     }
 
     async fn send_clear_request(
@@ -503,13 +520,18 @@ impl Actuator for AirflowActuator {
                 let AirflowDagResponse { is_paused } = self.get_dag(id).await?;
                 Ok(switch_state(is_paused))
             }
+            // The target reruns whole DAG runs. The plan counts as applied once none is left to rerun.
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) if self.reruns => {
                 let Limits::Tasks { most, .. } = plan.limits else {
                     return Err(self.kind_mismatch_error(plan));
                 };
-                let owed = reruns::list_owed(&self.api, id, TaskFailurePeriod { after, until }, most).await?;
-                Ok(if owed.is_empty() { plan.desired } else { plan.preconditions.state })
+                let pending =
+                    reruns::list_runs_to_rerun(&self.api, id, TaskFailurePeriod { after, until }, most)
+                        .await?;
+                Ok(if pending.is_empty() { plan.desired } else { plan.preconditions.state })
             }
+            // The target retries single tasks, whose failures Airflow records later than their metrics
+            // arrive.
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 let period = self.wait_for_recorded_failures(after, until).await;
                 let failed = self.list_failed_tasks(id, period).await?;
@@ -528,7 +550,7 @@ impl Actuator for AirflowActuator {
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
-        // Each target of this Airflow holds one reference to the lists.
+        // With few targets, reading each is cheaper than listing. Each holds one reference to the lists.
         if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING {
             return None;
         }
@@ -549,9 +571,12 @@ impl Actuator for AirflowActuator {
             (DesiredState::Running {}, AirflowTarget::Dag(id)) => self.set_paused(id, false).await,
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
+                    // The target reruns whole DAG runs.
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) if self.reruns => {
                         reruns::rerun(&self.api, id, TaskFailurePeriod { after, until }, *most).await
                     }
+                    // The target retries single tasks, whose failures Airflow records later than their
+                    // metrics arrive.
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
                         let period = self.wait_for_recorded_failures(after, until).await;
                         self.retry_failed_tasks(id, period, *most).await

@@ -30,14 +30,14 @@ struct DagRun {
 }
 
 /// Returns the IDs of the runs that a plan still has to rerun, oldest first.
-pub(super) async fn list_owed(
+pub(super) async fn list_runs_to_rerun(
     api: &AirflowApi,
     dag: &str,
     period: TaskFailurePeriod,
-    most: u32,
+    max_runs: u32,
 ) -> Result<Vec<String>, ActuatorError> {
     let doing = format!("read the runs of Airflow DAG {dag}");
-    let list = format!(
+    let query = format!(
         "/api/v2/dags/{}/dagRuns?run_after_gte={}&run_after_lte={}&order_by=run_after&limit=100",
         percent_encode_value(dag),
         format_time_just_after(period.after),
@@ -46,54 +46,56 @@ pub(super) async fn list_owed(
     let mut runs = Vec::new();
     while runs.len() < MAX_RUNS {
         let page: RunPage =
-            api.call(&doing, Method::GET, &format!("{list}&offset={}", runs.len()), None).await?;
+            api.call(&doing, Method::GET, &format!("{query}&offset={}", runs.len()), None).await?;
         if page.dag_runs.is_empty() {
             break;
         }
         runs.extend(page.dag_runs);
     }
-    Ok(select_owed(runs, period, most))
+    Ok(select_runs_to_rerun(runs, period, max_runs))
 }
 
-/// Selects up to `most` failed runs from `runs`, which are sorted by the time at which they were due.
-fn select_owed(mut runs: Vec<DagRun>, period: TaskFailurePeriod, most: u32) -> Vec<String> {
+/// Selects up to `max_runs` failed runs from `runs`, which are sorted by the time at which they were due.
+fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_runs: u32) -> Vec<String> {
     runs.retain(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str()));
-    let queued = |run: &DagRun| run.queued_at.map(|time| time.0);
-    // A later failure shows that the DAG is broken again.
-    let before_success = runs.iter().rposition(|run| run.state == "success").unwrap_or(0);
-    let mut owed = Vec::new();
-    let mut remaining = most;
-    for (index, run) in runs.iter().enumerate().take(before_success) {
+    let queued_at_of = |run: &DagRun| run.queued_at.map(|time| time.0);
+    // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
+    let last_success_index = runs.iter().rposition(|run| run.state == "success").unwrap_or(0);
+    let mut to_rerun = Vec::new();
+    let mut remaining = max_runs;
+    for (index, run) in runs.iter().enumerate().take(last_success_index) {
         if remaining == 0 {
             break;
         }
         // Clearing a run queues it again, so a run that was queued after a later one has been rerun.
-        let is_in_original_order =
-            || runs[index + 1..].iter().filter_map(queued).all(|later| queued(run) <= Some(later));
-        if queued(run) > Some(period.until) {
-            // An earlier attempt at this plan has cleared it.
+        let is_in_original_order = || {
+            runs[index + 1..].iter().filter_map(queued_at_of).all(|later| queued_at_of(run) <= Some(later))
+        };
+        if queued_at_of(run) > Some(period.until) {
+            // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
             remaining -= 1;
         } else if run.state == "failed" && is_in_original_order() {
             remaining -= 1;
-            owed.push(run.dag_run_id.clone());
+            to_rerun.push(run.dag_run_id.clone());
         }
     }
-    owed
+    to_rerun
 }
 
+/// Clears each run that the plan still has to rerun, so that Airflow runs it again.
 pub(super) async fn rerun(
     api: &AirflowApi,
     dag: &str,
     period: TaskFailurePeriod,
     most: u32,
 ) -> Result<(), ActuatorError> {
-    for run in list_owed(api, dag, period, most).await? {
+    for run in list_runs_to_rerun(api, dag, period, most).await? {
         let path = format!(
             "/api/v2/dags/{}/dagRuns/{}/clear",
             percent_encode_value(dag),
             percent_encode_value(&run)
         );
-        // A run that timed out has skipped tasks, and no failed one.
+        // Clear all tasks, because a run that timed out has skipped tasks and no failed one.
         let body = json!({ "dry_run": false, "only_failed": false });
         let doing = format!("clear run {run} of Airflow DAG {dag}");
         api.call::<IgnoredAny>(&doing, Method::POST, &path, Some(&body)).await?;
@@ -103,7 +105,7 @@ pub(super) async fn rerun(
 
 #[cfg(test)]
 mod tests {
-    use super::{DagRun, TaskFailurePeriod, Time, select_owed};
+    use super::{DagRun, TaskFailurePeriod, Time, select_runs_to_rerun};
     use quorate_types::UnixMillis;
 
     #[test]
@@ -131,8 +133,8 @@ mod tests {
                 }))),
             };
             let period = TaskFailurePeriod { after: UnixMillis::ZERO, until: UnixMillis::new(10) };
-            let owed = select_owed(letters.chars().enumerate().map(to_run).collect(), period, 2);
-            assert_eq!(owed.concat(), expected, "{letters}");
+            let to_rerun = select_runs_to_rerun(letters.chars().enumerate().map(to_run).collect(), period, 2);
+            assert_eq!(to_rerun.concat(), expected, "{letters}");
         }
     }
 }

@@ -123,9 +123,11 @@ impl HttpFile {
         let name = path.display().to_string();
         let unreadable =
             |error: std::io::Error| ConfigError::for_whole_file(&name, format!("cannot be read: {error}"));
+        // Reading one byte more than the limit shows whether the file exceeds it.
         let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MAX_FILE_BYTES + 1);
         let text = text_file::read_from(&mut file);
-        if file.limit() == 0 {
+        let is_too_large = file.limit() == 0;
+        if is_too_large {
             let message = format!("the file is larger than {MAX_FILE_BYTES} bytes");
             return Err(ConfigError::for_whole_file(&name, message));
         }
@@ -136,9 +138,9 @@ impl HttpFile {
     /// to `base_dir`.
     pub fn parse(file: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
-        let text = source.parse::<RawHttpFile>()?;
-        let in_clear = text.in_clear;
-        text.check(HttpFileValidator { source, base_dir, in_clear, secrets: &BTreeMap::new() })
+        let raw = source.parse::<RawHttpFile>()?;
+        let in_clear = raw.in_clear;
+        raw.check(HttpFileValidator { source, base_dir, in_clear, secrets: &BTreeMap::new() })
     }
 }
 
@@ -177,6 +179,7 @@ struct RawStateConfig {
 }
 
 impl RawStateConfig {
+    /// Returns the `default` of `[state]`, after checking that its type fits the kind of state.
     fn checked_default(&self, source: ConfigText<'_>) -> Result<Option<serde_json::Value>, ConfigError> {
         let Some(default) = &self.default else { return Ok(None) };
         let value = default.get_ref();
@@ -231,8 +234,9 @@ struct HttpFileValidator<'a> {
 }
 
 impl RawHttpFile {
-    fn check(self, checking: HttpFileValidator<'_>) -> Result<HttpFile, ConfigError> {
-        let source = checking.source;
+    /// Validates the file's limits, loads its secrets and parses its requests.
+    fn check(self, validator: HttpFileValidator<'_>) -> Result<HttpFile, ConfigError> {
+        let source = validator.source;
         let timeout = match self.timeout {
             None => DEFAULT_TIMEOUT,
             Some(span) => {
@@ -252,37 +256,42 @@ impl RawHttpFile {
                 return Err(source.error(bytes.span(), message));
             }
         };
+
         let mut secrets = BTreeMap::new();
-        let mut contents = BTreeMap::new();
+        let mut secret_values = BTreeMap::new();
         for (name, secret) in self.secret {
-            let (source_of_secret, content) = checking.load_secret(&name, secret)?;
-            contents.insert(name.get_ref().clone(), content);
+            let (source_of_secret, content) = validator.load_secret(&name, secret)?;
+            secret_values.insert(name.get_ref().clone(), content);
             secrets.insert(name.into_inner(), source_of_secret);
         }
-        let checking = HttpFileValidator { secrets: &contents, ..checking };
-        let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
+        let validator = HttpFileValidator { secrets: &secret_values, ..validator };
+        let secret_names: Vec<&str> = secrets.keys().map(String::as_str).collect();
+
         let requests = SetStateSections { set: self.set, pause: self.pause, resume: self.resume };
         let default = match &self.state {
             Some(state) => state.get_ref().checked_default(source)?,
             None => None,
         };
         let target = match (self.tell, self.read, self.state) {
+            // A file that sends notifications.
             (Some(tell), None, None) => {
                 if let Some(other) = requests.set.or(requests.pause).or(requests.resume) {
                     let message = "a file with [tell] must not have [set], [pause] or [resume]";
-                    return Err(checking.error(other.span(), message));
+                    return Err(validator.error(other.span(), message));
                 }
-                let words =
+                let usable =
                     change_placeholders(&[Placeholder::Policy, Placeholder::Since, Placeholder::Series]);
-                let known = AllowedPlaceholders { placeholders: &words, secrets: &names };
-                let checked = checking.parse_request(tell.get_ref(), known)?;
-                checking.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
+                let allowed = AllowedPlaceholders { placeholders: &usable, secrets: &secret_names };
+                let checked = validator.parse_request(tell.get_ref(), allowed)?;
+                validator.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
                 HttpTargetSpec::Notice { tell: checked }
             }
+            // A file that controls a target.
             (None, Some(read), Some(state)) => {
-                let known = AllowedPlaceholders { placeholders: &COMMON_PLACEHOLDERS, secrets: &names };
-                let read = checking.parse_request(read.get_ref(), known)?;
-                requests.into_target_spec(checking, &names, &state, read)?
+                let allowed =
+                    AllowedPlaceholders { placeholders: &COMMON_PLACEHOLDERS, secrets: &secret_names };
+                let read = validator.parse_request(read.get_ref(), allowed)?;
+                requests.into_target_spec(validator, &secret_names, &state, read)?
             }
             (_, _, _) => {
                 let message = "the file has the wrong tables: to control a target, it needs [read], [state] and the \
@@ -290,7 +299,7 @@ impl RawHttpFile {
                 return Err(ConfigError::for_whole_file(source.file, message));
             }
         };
-        Ok(HttpFile { timeout, answer_bytes, in_clear: checking.in_clear, secrets, target, default })
+        Ok(HttpFile { timeout, answer_bytes, in_clear: validator.in_clear, secrets, target, default })
     }
 }
 
@@ -302,9 +311,11 @@ struct SetStateSections {
 }
 
 impl SetStateSections {
+    /// Determines the kind of target from the one JSON pointer in `[state]`, and parses the requests that set
+    /// it.
     fn into_target_spec(
         self,
-        checking: HttpFileValidator<'_>,
+        validator: HttpFileValidator<'_>,
         secrets: &[&str],
         state: &Spanned<RawStateConfig>,
         read: RequestTemplate,
@@ -312,70 +323,75 @@ impl SetStateSections {
         let RawStateConfig { slots, number, choice, paused, .. } = state.get_ref();
         let keys =
             [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
-        let mut given = keys.into_iter().filter_map(|(word, pointer)| Some((word, pointer.as_ref()?)));
-        match (given.next(), given.next(), paused) {
+        let mut value_pointers =
+            keys.into_iter().filter_map(|(word, pointer)| Some((word, pointer.as_ref()?)));
+        // A second pointer makes the kind of target ambiguous.
+        match (value_pointers.next(), value_pointers.next(), paused) {
             (Some((word, pointer)), None, None) => {
-                let pointer = checking.validate_json_pointer(pointer)?;
-                let set = self.into_value_request(checking, secrets, word)?;
+                let pointer = validator.validate_json_pointer(pointer)?;
+                let set = self.into_value_request(validator, secrets, word)?;
                 Ok(HttpTargetSpec::Value { word, pointer, read, set })
             }
             (None, None, Some(paused)) => {
-                let (pause, resume) = self.into_switch_requests(checking, secrets, state.span())?;
-                let paused = checking.validate_json_pointer(paused)?;
+                let (pause, resume) = self.into_switch_requests(validator, secrets, state.span())?;
+                let paused = validator.validate_json_pointer(paused)?;
                 Ok(HttpTargetSpec::Switch { paused, read, pause, resume })
             }
             (_, _, _) => {
                 let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
                      switch), set to a JSON pointer into the response to [read]";
-                Err(checking.error(state.span(), message))
+                Err(validator.error(state.span(), message))
             }
         }
     }
 
+    /// Parses the `[set]` request of a pool, number or choice. `state_placeholder` stands for the new state.
     fn into_value_request(
         self,
-        checking: HttpFileValidator<'_>,
+        validator: HttpFileValidator<'_>,
         secrets: &[&str],
-        word: Placeholder,
+        state_placeholder: Placeholder,
     ) -> Result<RequestTemplate, ConfigError> {
         if let Some(other) = self.pause.or(self.resume) {
             let message = "[pause] and [resume] require `paused` in [state]; use [set] for other states";
-            return Err(checking.error(other.span(), message));
+            return Err(validator.error(other.span(), message));
         }
-        let name = format!("{{{}}}", word.name());
+        let name = format!("{{{}}}", state_placeholder.name());
         let set = self.set.ok_or_else(|| {
             let message = format!("[set] is missing: add a request that sets {name}");
-            ConfigError::for_whole_file(checking.source.file, message)
+            ConfigError::for_whole_file(validator.source.file, message)
         })?;
-        let words = change_placeholders(&[word]);
+        let usable = change_placeholders(&[state_placeholder]);
         let checked =
-            checking.parse_request(set.get_ref(), AllowedPlaceholders { placeholders: &words, secrets })?;
-        checking.require_placeholder(&set, &checked, &[word], &name)?;
+            validator.parse_request(set.get_ref(), AllowedPlaceholders { placeholders: &usable, secrets })?;
+        validator.require_placeholder(&set, &checked, &[state_placeholder], &name)?;
         Ok(checked)
     }
 
+    /// Returns the request that pauses a switch, and the one that resumes it.
     fn into_switch_requests(
         self,
-        checking: HttpFileValidator<'_>,
+        validator: HttpFileValidator<'_>,
         secrets: &[&str],
-        state: Range<usize>,
+        state_span: Range<usize>,
     ) -> Result<(RequestTemplate, RequestTemplate), ConfigError> {
-        let own = [Placeholder::Paused, Placeholder::State];
-        let words = change_placeholders(&own);
-        let known = AllowedPlaceholders { placeholders: &words, secrets };
+        let state_placeholders = [Placeholder::Paused, Placeholder::State];
+        let usable = change_placeholders(&state_placeholders);
+        let allowed = AllowedPlaceholders { placeholders: &usable, secrets };
         match (self.set, self.pause, self.resume) {
+            // One request serves both directions, so it must contain the new state.
             (Some(set), None, None) => {
-                let checked = checking.parse_request(set.get_ref(), known)?;
-                checking.require_placeholder(&set, &checked, &own, "{paused} or {state}")?;
+                let checked = validator.parse_request(set.get_ref(), allowed)?;
+                validator.require_placeholder(&set, &checked, &state_placeholders, "{paused} or {state}")?;
                 Ok((checked.clone(), checked))
             }
             (None, Some(pause), Some(resume)) => Ok((
-                checking.parse_request(pause.get_ref(), known)?,
-                checking.parse_request(resume.get_ref(), known)?,
+                validator.parse_request(pause.get_ref(), allowed)?,
+                validator.parse_request(resume.get_ref(), allowed)?,
             )),
             (Some(_), _, _) | (None, _, _) => {
                 let message = "a switch needs either [set], or both [pause] and [resume]";
-                Err(checking.error(state, message))
+                Err(validator.error(state_span, message))
             }
         }
     }
@@ -410,25 +426,26 @@ impl HttpFileValidator<'_> {
     /// Otherwise the request could not contain the new state.
     fn require_placeholder(
         &self,
-        text: &Spanned<RawRequestConfig>,
+        raw: &Spanned<RawRequestConfig>,
         request: &RequestTemplate,
-        words: &[Placeholder],
-        names: &str,
+        required: &[Placeholder],
+        required_names: &str,
     ) -> Result<(), ConfigError> {
-        let in_headers = request.headers.iter().any(|(_, value)| value.uses_any_placeholder(words));
-        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any_placeholder(words));
-        if in_headers || in_body || request.url.uses_any_placeholder(words) {
+        let in_headers = request.headers.iter().any(|(_, value)| value.uses_any_placeholder(required));
+        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any_placeholder(required));
+        if in_headers || in_body || request.url.uses_any_placeholder(required) {
             return Ok(());
         }
         let message = format!(
-            "this request does not use {names}, so it cannot set the state: add the placeholder to \
+            "this request does not use {required_names}, so it cannot set the state: add the placeholder to \
              the URL, a header or the body"
         );
-        Err(self.error(text.span(), message))
+        Err(self.error(raw.span(), message))
     }
 
     fn validate_json_pointer(&self, pointer: &Spanned<String>) -> Result<String, ConfigError> {
         let text = pointer.get_ref();
+        // The empty pointer selects the whole response.
         if text.is_empty() || text.starts_with('/') {
             Ok(text.clone())
         } else {
@@ -438,26 +455,30 @@ impl HttpFileValidator<'_> {
         }
     }
 
+    /// Parses a request's templates, and renders them with sample values to find mistakes before the first
+    /// plan.
     fn parse_request(
         &self,
-        text: &RawRequestConfig,
-        known: AllowedPlaceholders<'_>,
+        raw: &RawRequestConfig,
+        allowed: AllowedPlaceholders<'_>,
     ) -> Result<RequestTemplate, ConfigError> {
-        let samples = sample_values(known, self.secrets);
-        let url = self.parse_template(&text.url, known)?;
+        let samples = sample_values(allowed, self.secrets);
+        let url = self.parse_template(&raw.url, allowed)?;
         let address = url.render(&samples, ValueEscaping::Url);
         HttpClient::new().check_request_address(&address).map_err(|error| {
             let redacted = url.render_redacted(&samples);
-            self.error(text.url.span(), error.with_address(&without_possible_login(&redacted)).to_string())
+            self.error(raw.url.span(), error.with_address(&without_possible_login(&redacted)).to_string())
         })?;
-        if !self.in_clear && !known.secrets.is_empty() && !is_confidential(&address) {
+        let must_encrypt = !self.in_clear && !allowed.secrets.is_empty();
+        if must_encrypt && !is_confidential(&address) {
             let message = "secrets are sent to another machine only over https://; if the network is trusted, set \
                  `in_clear = true` at the top of this file";
-            return Err(self.error(text.url.span(), message));
+            return Err(self.error(raw.url.span(), message));
         }
+
         let mut headers = Vec::new();
-        for (name, value) in &text.headers {
-            let template = self.parse_template(value, known)?;
+        for (name, value) in &raw.headers {
+            let template = self.parse_template(value, allowed)?;
             let name = name
                 .get_ref()
                 .parse::<HeaderName>()
@@ -468,22 +489,24 @@ impl HttpFileValidator<'_> {
             })?;
             headers.push((name, template));
         }
-        let body = match &text.body {
+        let body = match &raw.body {
             None => None,
-            Some(body) => Some(self.parse_body(body, &mut headers, &samples, known)?),
+            Some(body) => Some(self.parse_body(body, &mut headers, &samples, allowed)?),
         };
-        let expect = self.parse_status_codes(&text.expect)?;
-        let done = self.parse_status_codes(&text.done)?;
+
+        let expect = self.parse_status_codes(&raw.expect)?;
+        let done = self.parse_status_codes(&raw.done)?;
         let is_expected =
-            |code: &&Spanned<u16>| text.expect.iter().any(|other| other.get_ref() == code.get_ref());
-        if let Some(twice) = text.done.iter().find(is_expected) {
+            |code: &&Spanned<u16>| raw.expect.iter().any(|other| other.get_ref() == code.get_ref());
+        if let Some(in_both) = raw.done.iter().find(is_expected) {
             let message = format!(
                 "HTTP status {} appears in both `expect` and `done`; remove it from one of them",
-                twice.get_ref()
+                in_both.get_ref()
             );
-            return Err(self.error(twice.span(), message));
+            return Err(self.error(in_both.span(), message));
         }
-        let method = match text.method {
+
+        let method = match raw.method {
             RawHttpMethod::Get => Method::GET,
             RawHttpMethod::Post => Method::POST,
             RawHttpMethod::Put => Method::PUT,
@@ -493,16 +516,18 @@ impl HttpFileValidator<'_> {
         Ok(RequestTemplate { method, url, headers, body, expect, done })
     }
 
+    /// Parses a body, and chooses its escaping by the `Content-Type` in `headers`. Without that header, the
+    /// body must be JSON, and the header is added.
     fn parse_body(
         &self,
         text: &Spanned<String>,
         headers: &mut Vec<(HeaderName, TextTemplate)>,
         samples: &PlaceholderValues,
-        known: AllowedPlaceholders<'_>,
+        allowed: AllowedPlaceholders<'_>,
     ) -> Result<(TextTemplate, ValueEscaping), ConfigError> {
-        let body = self.parse_template(text, known)?;
+        let body = self.parse_template(text, allowed)?;
         let media_type = headers.iter().find(|(name, _)| *name == header::CONTENT_TYPE);
-        let form = match media_type.map(|(_, value)| value.render(samples, ValueEscaping::Plain)) {
+        let escaping = match media_type.map(|(_, value)| value.render(samples, ValueEscaping::Plain)) {
             None => ValueEscaping::Json,
             Some(media_type) if media_type.contains("json") => ValueEscaping::Json,
             Some(media_type) if media_type.contains("x-www-form-urlencoded") => ValueEscaping::Encoded,
@@ -511,23 +536,24 @@ impl HttpFileValidator<'_> {
         if media_type.is_none() {
             headers.push((header::CONTENT_TYPE, TextTemplate::from_literal("application/json")));
         }
-        if form == ValueEscaping::Json {
+        if escaping == ValueEscaping::Json {
             let sample = body.render(samples, ValueEscaping::Json);
             serde_json::from_str::<serde_json::Value>(&sample).map_err(|error| {
                 let message = format!("with its placeholders filled in, the body is not JSON: {error}");
                 self.error(text.span(), message)
             })?;
         }
-        Ok((body, form))
+        Ok((body, escaping))
     }
 
     fn parse_template(
         &self,
         text: &Spanned<String>,
-        known: AllowedPlaceholders<'_>,
+        allowed: AllowedPlaceholders<'_>,
     ) -> Result<TextTemplate, ConfigError> {
-        TextTemplate::parse(text.get_ref(), known).map_err(|bad| {
-            // TOML never escapes braces, so the placeholder appears verbatim in the file.
+        TextTemplate::parse(text.get_ref(), allowed).map_err(|bad| {
+            // Point the error at the placeholder. TOML never escapes braces, so it appears verbatim in the
+            // file.
             let span = text.span();
             let written = self.source.text.get(span.clone()).unwrap_or_default();
             let start = span.start + written.find(&bad.placeholder).unwrap_or_default();
@@ -553,9 +579,9 @@ fn change_placeholders(own: &[Placeholder]) -> Vec<Placeholder> {
 }
 
 /// Returns the real secrets and sample placeholder values, for test-rendering a template.
-fn sample_values(known: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secret>) -> PlaceholderValues {
-    let word = |word: &Placeholder| {
-        let value = match word {
+fn sample_values(allowed: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secret>) -> PlaceholderValues {
+    let sample = |placeholder: &Placeholder| {
+        let value = match placeholder {
             Placeholder::Slots | Placeholder::Number | Placeholder::Seq => "1",
             Placeholder::Since => "2026-01-31T12:00:00.000Z",
             Placeholder::Paused => "true",
@@ -567,10 +593,10 @@ fn sample_values(known: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secr
             | Placeholder::Policy
             | Placeholder::Series => "x",
         };
-        (*word, value.to_owned())
+        (*placeholder, value.to_owned())
     };
     PlaceholderValues {
-        placeholders: known.placeholders.iter().map(word).collect(),
+        placeholders: allowed.placeholders.iter().map(sample).collect(),
         secrets: secrets.clone(),
         ..PlaceholderValues::default()
     }

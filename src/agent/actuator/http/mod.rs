@@ -90,51 +90,63 @@ impl HttpActuator {
             values.secrets.insert(name.clone(), source.read()?);
         }
         let url = request.url.render(&values, ValueEscaping::Url);
-        // Errors are reported to the replicas, and can end up in pages.
-        let shown = without_logins(&request.url.render_redacted(&values)).into_owned();
-        let doing = || format!("{verb} the target at {shown}");
-        let no_answer =
-            |error: HttpError| ActuatorError::NoAnswer { doing: doing(), source: error.with_address(&shown) };
+        // Errors are reported to the replicas and can end up in notifications, so they must not contain
+        // secrets.
+        let redacted_url = without_logins(&request.url.render_redacted(&values)).into_owned();
+        let doing = || format!("{verb} the target at {redacted_url}");
+        let no_answer = |error: HttpError| ActuatorError::NoAnswer {
+            doing: doing(),
+            source: error.with_address(&redacted_url),
+        };
         // A secret in the URL may have changed since the file was validated.
         if request.url.uses_secret() && !self.file.in_clear && !is_confidential(&url) {
             return Err(no_answer(HttpError::TokenInClear(url)));
         }
+
         let mut headers = HeaderMap::new();
         for (name, value) in &request.headers {
             let value = sensitive_header(&value.render(&values, ValueEscaping::Plain))
                 .map_err(|_| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
             headers.append(name.clone(), value);
         }
-        let body =
-            request.body.as_ref().map_or_else(Bytes::new, |(body, form)| body.render(&values, *form).into());
-        let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
+        let body = request
+            .body
+            .as_ref()
+            .map_or_else(Bytes::new, |(body, escaping)| body.render(&values, *escaping).into());
+        let limits = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
+
         // Only a password can lock an account. A token may be refused for one target and accepted for the others.
         let has_password = match headers.get(header::AUTHORIZATION) {
             Some(value) => value.as_bytes().starts_with(b"Basic "),
-            None => split_login(&url).1.is_some(),
+            None => {
+                let (_, login) = split_login(&url);
+                login.is_some()
+            }
         };
         let secrets = Vec::from_iter(values.secrets.values().cloned());
-        if has_password && let Some((status, earlier)) = self.backoff.held_back(&secrets) {
-            let refusal = HttpResponse { status, body: earlier.into(), retry_after: None };
+        // The engine refused this password recently, so repeat its refusal without sending a request.
+        if has_password && let Some((status, earlier_body)) = self.backoff.held_back(&secrets) {
+            let refusal = HttpResponse { status, body: earlier_body.into(), retry_after: None };
             return Err(refusal_error(doing(), &refusal, &secrets));
         }
-        let answer =
-            self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
-        if has_password && answer.status == StatusCode::UNAUTHORIZED {
-            self.backoff.refused(&secrets, answer.status, &response_excerpt(&answer, &secrets));
+        let response =
+            self.client.send(request.method.clone(), &url, headers, body, limits).await.map_err(no_answer)?;
+        if has_password && response.status == StatusCode::UNAUTHORIZED {
+            self.backoff.refused(&secrets, response.status, &response_excerpt(&response, &secrets));
         } else {
             self.backoff.accepted();
         }
-        if request.means_already_applied(answer.status) {
+
+        if request.means_already_applied(response.status) {
             tracing::info!(
                 target: LOG_TARGET,
-                url = shown, status = %answer.status, "the engine reports that this change was already applied"
+                url = redacted_url, status = %response.status, "the engine reports that this change was already applied"
             );
         }
-        if request.is_success(answer.status) {
-            Ok((answer, values.secrets))
+        if request.is_success(response.status) {
+            Ok((response, values.secrets))
         } else {
-            Err(refusal_error(doing(), &answer, values.secrets.values()))
+            Err(refusal_error(doing(), &response, values.secrets.values()))
         }
     }
 }
@@ -186,15 +198,16 @@ impl Actuator for HttpActuator {
             | HttpTargetSpec::Switch { read, paused: pointer, .. } => (read, pointer),
             HttpTargetSpec::Notice { .. } => return Err(self.kind_mismatch_error(plan)),
         };
-        let (answer, secrets) =
+        let (response, secrets) =
             self.send("read", request, common_placeholder_values(plan, Digest::of(&plan.to_bytes()))).await?;
-        let json: Value = serde_json::from_slice(&answer.body).map_err(|error| {
+        let json: Value = serde_json::from_slice(&response.body).map_err(|error| {
             unexpected_response_error(format!(
                 "the response is not JSON ({error}): {}",
-                response_excerpt(&answer, secrets.values())
+                response_excerpt(&response, secrets.values())
             ))
         })?;
-        // Without the enclosing object, the response is not the expected one, and the state is unknown.
+        // The default applies only if the field's enclosing object exists. Otherwise the response is not the
+        // expected one.
         let has_parent = pointer
             .rsplit_once('/')
             .and_then(|(parent, _)| json.pointer(parent))
@@ -204,9 +217,10 @@ impl Actuator for HttpActuator {
             return Err(unexpected_response_error(format!(
                 "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
                  the response, which is {}",
-                response_excerpt(&answer, secrets.values())
+                response_excerpt(&response, secrets.values())
             )));
         };
+
         let found = ResponseValue { value, pointer, secrets: &secrets };
         match (plan.desired, &self.file.target) {
             (DesiredState::Slots { .. }, HttpTargetSpec::Value { word: Placeholder::Slots, .. }) => {
@@ -232,12 +246,13 @@ impl Actuator for HttpActuator {
         attempt: PlanAttempt,
     ) -> Result<(), ActuatorError> {
         let document = plan.document();
-        let mut words = common_placeholder_values(document, plan.digest());
-        let way = match aim {
+        let mut values = common_placeholder_values(document, plan.digest());
+        let direction = match aim {
             ApplyGoal::Desired => "desired",
             ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
-        words.insert(Placeholder::Key, format!("{}-{attempt}-{way}", plan.digest()));
+        // The idempotency key is the same for retries of one change, and differs for its rollback.
+        values.insert(Placeholder::Key, format!("{}-{attempt}-{direction}", plan.digest()));
         let request = match (aim.target_state_for(document), &self.file.target) {
             (
                 DesiredState::Slots { slots: number },
@@ -247,37 +262,38 @@ impl Actuator for HttpActuator {
                 DesiredState::Number { value: number },
                 HttpTargetSpec::Value { word: word @ Placeholder::Number, set, .. },
             ) => {
-                words.insert(*word, number.to_string());
+                values.insert(*word, number.to_string());
                 set
             }
             (
                 DesiredState::Chosen { choice },
                 HttpTargetSpec::Value { word: Placeholder::Choice, set, .. },
             ) => {
-                words.insert(Placeholder::Choice, choice.to_string());
+                values.insert(Placeholder::Choice, choice.to_string());
                 set
             }
             (DesiredState::Paused {}, HttpTargetSpec::Switch { pause, .. }) => {
-                words.insert(Placeholder::Paused, "true".to_owned());
-                words.insert(Placeholder::State, "paused".to_owned());
+                values.insert(Placeholder::Paused, "true".to_owned());
+                values.insert(Placeholder::State, "paused".to_owned());
                 pause
             }
             (DesiredState::Running {}, HttpTargetSpec::Switch { resume, .. }) => {
-                words.insert(Placeholder::Paused, "false".to_owned());
-                words.insert(Placeholder::State, "running".to_owned());
+                values.insert(Placeholder::Paused, "false".to_owned());
+                values.insert(Placeholder::State, "running".to_owned());
                 resume
             }
+            // A notification cannot be rolled back.
             (DesiredState::Told { policy, since }, HttpTargetSpec::Notice { tell })
                 if aim == ApplyGoal::Desired =>
             {
-                words.insert(Placeholder::Policy, policy.to_string());
-                words.insert(Placeholder::Since, Utc(since).to_rfc_3339());
-                words.insert(Placeholder::Series, document.verify.series.clone());
+                values.insert(Placeholder::Policy, policy.to_string());
+                values.insert(Placeholder::Since, Utc(since).to_rfc_3339());
+                values.insert(Placeholder::Series, document.verify.series.clone());
                 tell
             }
             (_, _) => return Err(self.kind_mismatch_error(document)),
         };
-        self.send("set", request, words).await.map(drop)
+        self.send("set", request, values).await.map(drop)
     }
 }
 

@@ -99,30 +99,31 @@ pub(super) enum ValueEscaping {
 
 impl TextTemplate {
     /// Parses a template. `{` starts a placeholder only if a name and `}` follow, so JSON needs no escaping.
-    pub(super) fn parse(text: &str, known: AllowedPlaceholders<'_>) -> Result<Self, BadPlaceholder> {
-        let mut pieces = Vec::new();
-        let mut plain = String::new();
+    pub(super) fn parse(text: &str, allowed: AllowedPlaceholders<'_>) -> Result<Self, BadPlaceholder> {
+        let mut segments = Vec::new();
+        let mut literal = String::new();
         let mut rest = text;
         while let Some(open) = rest.find('{') {
             let after = &rest[open + 1..];
             let name = after.split_once('}').map(|(name, _)| name).filter(|name| is_placeholder_name(name));
             let Some(name) = name else {
-                plain.push_str(&rest[..=open]);
+                // This brace is ordinary text.
+                literal.push_str(&rest[..=open]);
                 rest = after;
                 continue;
             };
-            plain.push_str(&rest[..open]);
-            if !plain.is_empty() {
-                pieces.push(TemplateSegment::Text(std::mem::take(&mut plain)));
+            literal.push_str(&rest[..open]);
+            if !literal.is_empty() {
+                segments.push(TemplateSegment::Text(std::mem::take(&mut literal)));
             }
-            pieces.push(known.resolve(name)?);
+            segments.push(allowed.resolve(name)?);
             rest = &after[name.len() + 1..];
         }
-        plain.push_str(rest);
-        if !plain.is_empty() {
-            pieces.push(TemplateSegment::Text(plain));
+        literal.push_str(rest);
+        if !literal.is_empty() {
+            segments.push(TemplateSegment::Text(literal));
         }
-        Ok(Self(pieces))
+        Ok(Self(segments))
     }
 
     /// Creates a template without placeholders.
@@ -131,22 +132,32 @@ impl TextTemplate {
     }
 
     /// Returns the text with its placeholders replaced.
-    pub(super) fn render(&self, values: &PlaceholderValues, form: ValueEscaping) -> String {
+    pub(super) fn render(&self, values: &PlaceholderValues, escaping: ValueEscaping) -> String {
         let mut text = String::new();
-        for piece in &self.0 {
-            match piece {
+        for segment in &self.0 {
+            match segment {
                 TemplateSegment::Text(plain) => text.push_str(plain),
                 TemplateSegment::Word(word) => {
                     let value = values.placeholders.get(word).map_or("", String::as_str);
-                    push_escaped_value(&mut text, value, form);
+                    push_escaped_value(&mut text, value, escaping);
                 }
                 // Labels have no values yet while the file is being validated.
                 TemplateSegment::Label(name) => {
-                    push_escaped_value(&mut text, values.labels.get(name).map_or("x", String::as_str), form);
+                    push_escaped_value(
+                        &mut text,
+                        values.labels.get(name).map_or("x", String::as_str),
+                        escaping,
+                    );
                 }
                 TemplateSegment::Secret(name) => {
-                    let form = if form == ValueEscaping::Url { ValueEscaping::Plain } else { form };
-                    push_escaped_value(&mut text, values.secrets.get(name).map_or("", Secret::expose), form);
+                    // A secret can be part or all of a URL, so it is not percent-encoded there.
+                    let escaping =
+                        if escaping == ValueEscaping::Url { ValueEscaping::Plain } else { escaping };
+                    push_escaped_value(
+                        &mut text,
+                        values.secrets.get(name).map_or("", Secret::expose),
+                        escaping,
+                    );
                 }
             }
         }
@@ -154,7 +165,7 @@ impl TextTemplate {
     }
 
     pub(super) fn uses_any_placeholder(&self, words: &[Placeholder]) -> bool {
-        self.0.iter().any(|piece| matches!(piece, TemplateSegment::Word(word) if words.contains(word)))
+        self.0.iter().any(|segment| matches!(segment, TemplateSegment::Word(word) if words.contains(word)))
     }
 
     /// Renders a URL like [`Self::render`], but replaces each secret with `(secret)` for display.
@@ -165,29 +176,32 @@ impl TextTemplate {
     }
 
     pub(super) fn target_placeholder_names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter_map(|piece| {
-            if let TemplateSegment::Label(name) = piece { Some(name.as_str()) } else { None }
+        self.0.iter().filter_map(|segment| {
+            if let TemplateSegment::Label(name) = segment { Some(name.as_str()) } else { None }
         })
     }
 
     pub(super) fn uses_secret(&self) -> bool {
-        self.0.iter().any(|piece| matches!(piece, TemplateSegment::Secret(_)))
+        self.0.iter().any(|segment| matches!(segment, TemplateSegment::Secret(_)))
     }
 }
 
 impl AllowedPlaceholders<'_> {
+    /// Returns the segment for the placeholder `{name}`, or an error that suggests the valid ones.
     fn resolve(&self, name: &str) -> Result<TemplateSegment, BadPlaceholder> {
         if let Some(secret) = name.strip_prefix(SECRET_PREFIX)
             && self.secrets.contains(&secret)
         {
             return Ok(TemplateSegment::Secret(secret.to_owned()));
         }
+        // Labels are checked later, against the name patterns of the targets that use this file.
         if let Some(label) = name.strip_prefix(LABEL_PREFIX) {
             return Ok(TemplateSegment::Label(label.to_owned()));
         }
         if let Some(word) = self.placeholders.iter().find(|word| word.name() == name) {
             return Ok(TemplateSegment::Word(*word));
         }
+
         let placeholder = format!("{{{name}}}");
         let secrets = Vec::from_iter(self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")));
         let names =
@@ -209,8 +223,8 @@ fn is_placeholder_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-fn push_escaped_value(text: &mut String, value: &str, form: ValueEscaping) {
-    match form {
+fn push_escaped_value(text: &mut String, value: &str, escaping: ValueEscaping) {
+    match escaping {
         ValueEscaping::Plain => text.push_str(value),
         ValueEscaping::Url | ValueEscaping::Encoded => text.push_str(&percent_encode_value(value)),
         ValueEscaping::Json => {
@@ -273,10 +287,10 @@ mod tests {
             ("{slots", ValueEscaping::Plain, "{slots"),
             ("é{slots}é", ValueEscaping::Plain, "é6é"),
         ];
-        for (text, form, expected) in rows {
+        for (text, escaping, expected) in rows {
             let template = TextTemplate::parse(text, ALLOWED_PLACEHOLDERS)
                 .unwrap_or_else(|error| panic!("{text}: {error:?}"));
-            assert_eq!(template.render(&example_placeholder_values(), form), expected, "{text}");
+            assert_eq!(template.render(&example_placeholder_values(), escaping), expected, "{text}");
         }
     }
 

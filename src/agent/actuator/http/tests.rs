@@ -150,7 +150,7 @@ async fn an_error_does_not_contain_the_login_of_a_url() {
     let directory = dir_with_token();
     let http = http_actuator(POOL_REQUEST_FILE, "http://ada:hunter2@127.0.0.1:1", directory.path());
     let error = http.read(&plan()).await.expect_err("nothing listens");
-    let reported = quorate_runtime::causes::error_chain(&error);
+    let reported = error_chain(&error);
     assert!(reported.contains("http://127.0.0.1:1") && !reported.contains("hunter2"), "{reported}");
 }
 

@@ -55,7 +55,8 @@ struct PageMetadata {
 }
 
 impl ListCache {
-    /// Returns the object's state from a list that is at most `max_age` old.
+    /// Returns the object's state from a list that is at most `max_age` old, and lists the objects again if
+    /// necessary. Returns `None` if the caller must read the object by itself.
     pub(super) async fn find(
         &self,
         api: &KubernetesApi,
@@ -65,15 +66,16 @@ impl ListCache {
     ) -> Option<ListedTargetState> {
         let control = resource.control?;
         // The age is measured before waiting, or a slow list would be read again for every target.
-        let asked = Instant::now();
+        let called_at = Instant::now();
         let mut latest = self.0.lock().await;
         let is_old = |snapshot: &Snapshot| {
+            // Each forbidden request appears in the cluster's audit log, so it is repeated rarely.
             let lifetime = if snapshot.is_forbidden {
                 FORBIDDEN_BACKOFF
             } else {
                 Duration::from_millis(max_age.as_millis())
             };
-            asked.saturating_duration_since(snapshot.started) >= lifetime
+            called_at.saturating_duration_since(snapshot.started) >= lifetime
         };
         if latest.as_ref().is_none_or(is_old) {
             let mut snapshot = Snapshot {
@@ -87,6 +89,7 @@ impl ListCache {
                 snapshot.is_forbidden =
                     matches!(error, ActuatorError::EngineRefused { status: StatusCode::FORBIDDEN, .. });
             }
+            // A failed list is cached too, or every target would repeat it.
             *latest = Some(snapshot);
         }
         let snapshot = latest.as_ref()?;
@@ -96,6 +99,7 @@ impl ListCache {
 }
 
 impl Snapshot {
+    /// Adds the state of each object in `collection` to the snapshot, page by page.
     async fn read_pages(
         &mut self,
         api: &KubernetesApi,
@@ -103,11 +107,12 @@ impl Snapshot {
         control: Control,
         engine: &EngineLimiter,
     ) -> Result<(), ActuatorError> {
-        let mut next = String::new();
+        let mut continue_parameter = String::new();
         for _ in 0..MAX_PAGES {
             let _permit = engine.acquire_for_periodic_read().await;
-            let page: Page =
-                api.call("list objects", &format!("{collection}?limit={PAGE_SIZE}{next}"), None).await?;
+            let page: Page = api
+                .call("list objects", &format!("{collection}?limit={PAGE_SIZE}{continue_parameter}"), None)
+                .await?;
             // Only the scale subresource omits a count of zero. Here, a missing count is unknown.
             let is_known =
                 |object: &KubernetesObject| control == Control::Suspend || object.spec.replicas.is_some();
@@ -116,7 +121,7 @@ impl Snapshot {
             if page.metadata.next.is_empty() {
                 break;
             }
-            next = format!("&continue={}", percent_encode_value(&page.metadata.next));
+            continue_parameter = format!("&continue={}", percent_encode_value(&page.metadata.next));
         }
         Ok(())
     }

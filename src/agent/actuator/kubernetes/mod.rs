@@ -70,6 +70,7 @@ impl KubernetesCluster {
         &self.api
     }
 
+    /// Creates the actuator of one object. All objects of one kind in one namespace share a cached list.
     #[must_use]
     pub fn actuator(&self, resource: KubernetesResource) -> KubernetesActuator {
         let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
@@ -81,7 +82,9 @@ impl KubernetesCluster {
 }
 
 impl KubernetesActuator {
+    /// Returns whether the plan scales or suspends the object. Fails if this kind of object cannot do that.
     fn control_for(&self, plan: &Plan) -> Result<Control, ActuatorError> {
+        // A kind of object without a fixed control accepts either.
         let kind = match (&plan.limits, self.resource.control) {
             (Limits::Slots { .. }, None | Some(Control::Scale)) => return Ok(Control::Scale),
             (Limits::Switch {}, None | Some(Control::Suspend)) => return Ok(Control::Suspend),
@@ -118,6 +121,8 @@ impl Actuator for KubernetesActuator {
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
+        // Each target holds one reference to the list, which saves nothing for a few targets. A plan of the
+        // wrong kind is left to `read`, which reports it.
         if Arc::strong_count(&self.list) < MIN_TARGETS_FOR_LIST || self.control_for(probe).is_err() {
             return None;
         }
@@ -143,14 +148,16 @@ impl Actuator for KubernetesActuator {
         } else {
             json!({ "suspend": state == DesiredState::Paused {} })
         };
+        // The change is conditional on the read that the decision was based on.
         let last_read = self.last_read.lock().unwrap_or_else(PoisonError::into_inner).take();
         let mut expected = match last_read {
             Some(read) => read,
             None => self.get(control).await?,
         };
+
         let action = format!("change {}", self.resource);
         let path = format!("{}?fieldManager={FIELD_MANAGER}", self.resource.path(control));
-        let mut said = "its version changed before every attempt".to_owned();
+        let mut problem = "its version changed before every attempt".to_owned();
         for _ in 0..MAX_PATCH_ATTEMPTS {
             let patch = json!({ "metadata": { "resourceVersion": expected.version }, "spec": spec });
             let conflict = match self.api.call::<IgnoredAny>(&action, &path, Some(&patch)).await {
@@ -160,16 +167,17 @@ impl Actuator for KubernetesActuator {
             // If this read fails, the caller still needs to know that nothing was changed.
             let found = self.get(control).await.map_err(|_| conflict)?;
             if found.state != expected.state {
-                said =
+                problem =
                     format!("it changed from {} to {} after the agent read it", expected.state, found.state);
                 break;
             }
+            // Only other fields have changed, such as the status, so try again with the new version.
             expected = found;
         }
         Err(ActuatorError::EngineRefused {
             doing: format!("{action} at {}", self.api.server()),
             status: StatusCode::CONFLICT,
-            said,
+            said: problem,
             next: "next: check whether a person, an autoscaler or a GitOps controller also changes it",
             retry_after: None,
         })

@@ -34,11 +34,13 @@ struct ManagedFields {
 }
 
 impl ObjectMetadata {
+    /// Names the client that set `spec.suspend`, unless an agent did.
     pub(super) fn find_other_suspender(&self) -> Option<String> {
         let owners =
             self.managed_fields.iter().filter(|owned| owned.fields_v1.pointer("/f:spec/f:suspend").is_some());
         let managers = Vec::from_iter(owners.map(|owned| owned.manager.as_str()));
-        // A client that applies the same value again becomes a second owner.
+        // A client that applies the agent's value again becomes a second owner, but did not suspend the
+        // object.
         if managers.contains(&FIELD_MANAGER) {
             None
         } else {
