@@ -47,58 +47,71 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    /// Combines the replicas' statuses. Returns `None` if no replica answered.
-    pub(crate) fn new(lines: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
-        let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
+    /// Combines the replicas' statuses. An item is kept if `needed` replicas (f + 1) report it, in its most
+    /// frequent version. Returns `None` if no replica answered.
+    pub(crate) fn new(results: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
+        let statuses = Vec::from_iter(results.iter().filter_map(|line| line.response.as_ref().ok()));
         // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
-        let least = needed.min(all.len());
-        let (_url, median) = median_status(lines)?;
+        let min_replicas = needed.min(statuses.len());
+        let (_url, median) = median_status(results)?;
+        // Fields that are not combined below come from the replica with the median progress.
         let mut status = median.summary();
+
         let mut rows = BTreeMap::new();
-        for versions in group(&all, |status| &status.targets, |row| &row.target)
-            .filter(|versions| versions.len() >= least)
+        for versions in group(&statuses, |status| &status.targets, |row| &row.target)
+            .filter(|versions| versions.len() >= min_replicas)
         {
             let (row, count) = most_frequent(&versions, |row| shared_part(row))?;
             rows.insert(row.target.clone(), (status.targets.len(), count));
             status.targets.push(TargetStatus::clone(row));
         }
-        status.findings =
-            confirmed(&all, least, |status| &status.findings, |finding| (&finding.policy, &finding.symptom));
-        let blocked = group(&all, |status| &status.hindered, |blocked| (&blocked.policy, &blocked.by))
-            .filter(|versions| versions.len() >= least);
+
+        status.findings = confirmed(
+            &statuses,
+            min_replicas,
+            |status| &status.findings,
+            |finding| (&finding.policy, &finding.symptom),
+        );
+        let blocked = group(&statuses, |status| &status.hindered, |blocked| (&blocked.policy, &blocked.by))
+            .filter(|versions| versions.len() >= min_replicas);
         for versions in blocked {
             let (policy, count) = most_frequent(&versions, |version| *version)?;
-            let detail = if count >= least { &policy.detail } else { "the replicas give different details" };
+            let detail =
+                if count >= min_replicas { &policy.detail } else { "the replicas give different details" };
             status.hindered.push(BlockedPolicyStatus {
                 detail: detail.to_owned(),
                 ..BlockedPolicyStatus::clone(policy)
             });
         }
         status.evidence = confirmed(
-            &all,
-            least,
+            &statuses,
+            min_replicas,
             |status| &status.evidence,
             |proof| (proof.digest, &proof.replica, &proof.about, proof.kind),
         );
-        let (with_policies, policies_shared_by) = most_frequent(&all, |status| &status.policies)?;
+
+        let (with_policies, policies_shared_by) = most_frequent(&statuses, |status| &status.policies)?;
         status.policies = with_policies.policies.clone();
-        let (with_proposals, _) = most_frequent(&all, |status| status.waiting_proposals)?;
+        let (with_proposals, _) = most_frequent(&statuses, |status| status.waiting_proposals)?;
         status.waiting_proposals = with_proposals.waiting_proposals;
-        let (with_conduct, conduct_shared_by) = most_frequent(&all, |status| &status.conduct)?;
-        let (with_margin, margin_shared_by) = most_frequent(&all, |status| &status.margin)?;
+        let (with_conduct, conduct_shared_by) = most_frequent(&statuses, |status| &status.conduct)?;
+        let (with_margin, margin_shared_by) = most_frequent(&statuses, |status| &status.margin)?;
         status.conduct = with_conduct.conduct.clone();
         status.margin = with_margin.margin.clone();
-        let mut times = Vec::from_iter(all.iter().map(|status| status.agreed_time_ms));
+
+        let mut times = Vec::from_iter(statuses.iter().map(|status| status.agreed_time_ms));
         times.sort_unstable();
-        status.agreed_time_ms = times[times.len() - least]; // The latest time that `least` replicas have reached.
-        let configuration = match most_frequent(&all, |status| ConfigurationKey::from_status(status)) {
+        status.agreed_time_ms = times[times.len() - min_replicas]; // The latest time that `min_replicas` replicas have reached.
+
+        // The configuration decides what is fetched and shown, so it always needs f + 1 replicas.
+        let configuration = match most_frequent(&statuses, |status| ConfigurationKey::from_status(status)) {
             Some((status, count)) if count >= needed => Some(ConfigurationKey::from_status(status)),
             Some(_) | None => None,
         };
         Some(Self {
             status,
             rows,
-            answered: all.len(),
+            answered: statuses.len(),
             policies_shared_by,
             conduct_shared_by,
             margin_shared_by,
@@ -124,30 +137,30 @@ fn shared_part(row: &TargetStatus) -> impl PartialEq + '_ {
 
 /// Groups the items of all replicas by key. A replica counts once for each key.
 fn group<'a, T: 'a, K: Ord + Clone>(
-    all: &[&'a StatusSnapshot],
+    statuses: &[&'a StatusSnapshot],
     items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,
     key: impl Fn(&'a T) -> K,
 ) -> impl Iterator<Item = Vec<&'a T>> {
     let mut groups: BTreeMap<K, Vec<&T>> = BTreeMap::new();
-    for status in all {
-        let mut seen = BTreeSet::new();
-        for item in items(status).iter().filter(|item| seen.insert(key(item))) {
+    for status in statuses {
+        let mut keys_of_replica = BTreeSet::new();
+        for item in items(status).iter().filter(|item| keys_of_replica.insert(key(item))) {
             groups.entry(key(item)).or_default().push(item);
         }
     }
     groups.into_values()
 }
 
-/// Returns the most frequent version of each item that at least `least` replicas have.
+/// Returns the most frequent version of each item that at least `min_replicas` replicas have.
 fn confirmed<'a, T: Clone + PartialEq + 'a, K: Ord + Clone>(
-    all: &[&'a StatusSnapshot],
-    least: usize,
+    statuses: &[&'a StatusSnapshot],
+    min_replicas: usize,
     items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,
     key: impl Fn(&'a T) -> K,
 ) -> Vec<T> {
     let mut confirmed = Vec::new();
-    for versions in group(all, items, key) {
-        if versions.len() >= least
+    for versions in group(statuses, items, key) {
+        if versions.len() >= min_replicas
             && let Some((item, _)) = most_frequent(&versions, |version| *version)
         {
             confirmed.push(T::clone(item));

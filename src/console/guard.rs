@@ -25,7 +25,8 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// `secret` is the digest of the secret, so the time that the comparison takes reveals nothing about it.
+/// Refuses a request that does not come from the console's own pages, and sets the security headers. `secret`
+/// is a digest, so the time that its comparison takes reveals nothing.
 pub(crate) async fn check(State(secret): State<Digest>, request: Request, next: Next) -> Response {
     let mut response = match refusal(secret, &request) {
         Some(why) => (StatusCode::FORBIDDEN, why).into_response(),
@@ -37,24 +38,27 @@ pub(crate) async fn check(State(secret): State<Digest>, request: Request, next: 
     response
 }
 
+/// Returns the reason to refuse a request, or `None` if its host, origin and secret are all right.
 fn refusal(secret: Digest, request: &Request) -> Option<&'static str> {
-    let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-    let host = text(header::HOST).unwrap_or_default();
+    let header_text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let host = header_text(header::HOST).unwrap_or_default();
     // Any port is allowed, because an SSH tunnel may change it.
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
+    let host_name = match host.rsplit_once(':') {
+        Some((host_name, port)) if port.parse::<u16>().is_ok() => host_name,
         Some(_) | None => host,
     };
-    let is_own_origin = match text(header::ORIGIN) {
+    let is_own_origin = match header_text(header::ORIGIN) {
         Some(origin) => origin.strip_prefix("http://") == Some(host),
+        // Browsers omit `Origin` when they load a page, but always send it with a POST.
         None => matches!(*request.method(), Method::GET | Method::HEAD),
     };
-    let given = request.uri().path().split('/').nth(1).unwrap_or_default();
-    if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
+    let given_secret = request.uri().path().split('/').nth(1).unwrap_or_default();
+    // Another host name means that a foreign site resolves to this machine (DNS rebinding).
+    if !["127.0.0.1", "localhost", "[::1]"].contains(&host_name) {
         Some("The console answers only at 127.0.0.1 or localhost.\n")
     } else if !is_own_origin {
         Some("The console accepts requests only from its own pages.\n")
-    } else if Digest::of(given.as_bytes()) != secret {
+    } else if Digest::of(given_secret.as_bytes()) != secret {
         Some(
             "This address lacks the console's secret, which changes at every start. Open the address that the console printed.\n",
         )

@@ -24,6 +24,8 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Fetches the newest `limit` entries that match `query`, each marked with the number of replicas that
+    /// report it.
     pub(crate) async fn fetch(
         context: &Context,
         query: &[(&'static str, String)],
@@ -56,16 +58,18 @@ impl History {
         self.entries.iter().filter(|(_, trust)| !trust.is_claim()).map(|(entry, _)| entry)
     }
 
-    /// Returns the newest `limit` confirmed entries as a table, with a few of the claims among them.
+    /// Returns the newest `limit` confirmed entries as a table, with a few unconfirmed ones (claims) among
+    /// them.
     pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Markup {
         const MAX_CLAIMS: usize = 5;
-        let most_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
+        // Claims have their own limit, so that one replica cannot crowd out confirmed entries.
+        let max_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
         let mut claims = 0;
         let mut confirmed = 0;
         let shown = self.entries.iter().rev().filter(|(_, trust)| {
             if trust.is_claim() {
                 claims += 1;
-                claims <= most_claims
+                claims <= max_claims
             } else {
                 confirmed += 1;
                 confirmed <= limit
@@ -80,6 +84,7 @@ impl History {
     }
 }
 
+/// Returns an entry's table row, coloured by its outcome and linked to its plan, policy or target.
 fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
     let tone = match (entry.kind, entry.outcome.as_deref()) {
         (HistoryKind::Stop, _)

@@ -31,7 +31,8 @@ impl Context {
             link rel="icon" href="icon.svg";
             script src="live.js" defer {}
         };
-        let waiting = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
+        let waiting_count = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
+        // The navigation has only the sections that the cluster uses, and the current one.
         let body = html! {
             a.skip href="#main" { "Skip to the content" }
             header.bar {
@@ -39,7 +40,7 @@ impl Context {
                 nav aria-label="Sections" { @for (path, name) in SECTIONS.into_iter().filter(|(path, _)| *path == section || self.uses(path)) {
                     a href=(path) aria-current=[(path == section).then_some("page")] {
                         (name)
-                        @if path == "review" && waiting > 0 { " (" (waiting) ")" }
+                        @if path == "review" && waiting_count > 0 { " (" (waiting_count) ")" }
                     }
                 } }
                 span.muted { (self.operator().map_or("read-only", |operator| &operator.name)) }
@@ -75,6 +76,7 @@ impl Context {
                     !genesis.governance.proposers.is_empty()
                         || actions.any(|action| action.controls.approvals.needed > 0)
                 };
+                // A lone operator needs the section only if something requires approval, or is waiting now.
                 root.operators().iter().count() > 1
                     || genesis.is_some_and(needs_approvals)
                     || self.loaded().is_ok_and(|loaded| !items_to_review(loaded, None).is_empty())
@@ -92,18 +94,18 @@ impl Context {
     /// Returns the notices that apply to everything on a page.
     fn warnings(&self) -> Markup {
         let Some(view) = &self.view else { return html! {} };
-        let answered = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);
+        let responding = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);
         html! {
             (self.quorum_warning())
             @if view.is_outdated() {
                 (notice(Tone::Warning, &html! { "This is the state at " (format_date(view.fetched_ms)) ". The console is asking the replicas again." }))
-            } @else if (1..self.link.replicas.needed).contains(&answered) {
+            } @else if (1..self.link.replicas.needed).contains(&responding) {
                 (notice(Tone::Warning, &html! {
-                    "Only " (format_count(answered, "replica")) " answered. Whatever is not marked as verified is an unconfirmed claim."
+                    "Only " (format_count(responding, "replica")) " answered. Whatever is not marked as verified is an unconfirmed claim."
                 }))
-            } @else if (1..self.link.roots.newest_root().committee().size().quorum()).contains(&answered) {
+            } @else if (1..self.link.roots.newest_root().committee().size().quorum()).contains(&responding) {
                 (notice(Tone::Warning, &html! {
-                    "Only " (answered) " replicas answered, which is less than a quorum. Whatever they disagree on is missing or may be false."
+                    "Only " (responding) " replicas answered, which is less than a quorum. Whatever they disagree on is missing or may be false."
                 }))
             }
         }

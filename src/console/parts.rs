@@ -43,6 +43,7 @@ impl Render for Trust {
 
 /// Returns text from the command-line interface, with what it has in backticks as code.
 pub(crate) fn prose(text: &str) -> Markup {
+    // With an unpaired backtick, the whole text stays plain. Otherwise every second part is code.
     let is_balanced = text.matches('`').count().is_multiple_of(2);
     html! {
         @for (index, part) in text.splitn(if is_balanced { usize::MAX } else { 1 }, '`').enumerate() {

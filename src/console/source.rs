@@ -95,6 +95,7 @@ impl Link {
         let Connection { client, urls, roots, signer } = access.connect().await?;
         let roots = match roots {
             Some(roots) => roots,
+            // The connection did not provide the roots, so follow them from the pinned one.
             None => {
                 OperatorClient::new(client.clone(), &urls, QUERY_TIMEOUT)
                     .fetch_root_chain(read_root(pinned)?)
@@ -102,6 +103,7 @@ impl Link {
             }
         };
         let epoch = |roots: &Roots| roots.newest_root().committee().epoch();
+        // Never go back to an earlier epoch, even if the replicas that responded lag behind.
         let roots = known.filter(|known| epoch(known) > epoch(&roots)).cloned().unwrap_or(roots);
         let replicas = Replicas {
             client,
@@ -136,6 +138,7 @@ impl Link {
         )
     }
 
+    /// Returns each replica's status or error, in the order of their addresses.
     async fn fetch_statuses(&self) -> Vec<ReplicaStatusResult> {
         let cluster = self.roots.newest_root().committee().cluster();
         let ask = |replica: ReplicaClient| async move {
@@ -159,12 +162,14 @@ impl Link {
 }
 
 impl View {
-    async fn fetch(link: Arc<Link>, before: Option<&Self>) -> Self {
+    /// Fetches the statuses, heads and proposals. The configuration of the `previous` view is kept unless it
+    /// has changed.
+    async fn fetch(link: Arc<Link>, previous: Option<&Self>) -> Self {
         let fetched_ms = wall_clock();
         let fetched_at = Instant::now();
         let statuses = link.fetch_statuses().await;
         let agreement = Agreement::new(&statuses, link.replicas.needed);
-        let configuration = before.and_then(|view| view.configuration.clone());
+        let configuration = previous.and_then(|view| view.configuration.clone());
         let mut view = Self {
             health: Health::assess(&statuses),
             link,
@@ -178,6 +183,7 @@ impl View {
         };
         let responding = view.responding();
         view.heads = responding.fetch_heads().await;
+        // Heads are signed, but the configuration and the proposals need f + 1 replicas to confirm them.
         if responding.replicas.urls.len() < responding.replicas.needed {
             return view;
         }
@@ -219,6 +225,8 @@ impl View {
         self.fetched_at.elapsed() > 2 * MAX_AGE
     }
 
+    /// Returns whether it is time to connect again. That happens sooner if the epoch may have changed,
+    /// because too few replicas respond or one reports a later epoch.
     fn needs_new_link(&self) -> bool {
         let epoch = self.link.roots.newest_root().committee().epoch();
         let mut epochs = self.statuses.iter().filter_map(|line| Some(line.response.as_ref().ok()?.epoch));
@@ -242,12 +250,14 @@ async fn fetch_genesis(cluster: &ClusterConnection, key: ConfigurationKey) -> Op
 }
 
 impl Link {
+    /// Returns the newest head of each shard that has a valid certificate, or `None` if there is none.
     async fn fetch_heads(&self) -> Option<VerifiedHeads> {
         let ask = |replica: ReplicaClient| async move { replica.fetch_heads().await.map_err(NoAnswer::new) };
         let answers = self.replicas.gather(ask).await;
         let mut envelopes = Vec::from_iter(answers.into_iter().filter_map(|(_, heads)| heads.ok()).flatten());
         let mut newest: BTreeMap<Shard, Certified<Head>> = BTreeMap::new();
         while let Some(envelope) = envelopes.pop() {
+            // Most replicas send the same heads, which need to be verified only once.
             let is_known =
                 newest.values().any(|known| known.envelope().unverified_body() == envelope.unverified_body());
             if is_known {
@@ -270,12 +280,15 @@ impl Link {
 }
 
 impl Source {
+    /// Starts the task that fetches a new view whenever a page asks for one. It ends after the `Source` is
+    /// dropped.
     pub(crate) fn start(access: ClusterAccess, link: Link) -> Self {
+        // If connecting fails, keep the old link, and wait a whole interval before the next attempt.
         let mut link = Arc::new(link);
         let demand = Arc::new(Notify::new());
         let (sender, latest) = watch::channel((Arc::clone(&link), None));
         let (acted_at, mut actions) = watch::channel(Instant::now());
-        let this = Self { acted_at, latest, demand: Arc::clone(&demand), access: access.clone() };
+        let source = Self { acted_at, latest, demand: Arc::clone(&demand), access: access.clone() };
         tokio::spawn(async move {
             let mut view: Option<Arc<View>> = None;
             while !sender.is_closed() {
@@ -287,18 +300,20 @@ impl Source {
                     link = Arc::new(
                         reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),
                     );
+                    // The view was fetched under the previous epoch's root.
                     if link.roots.newest_root() != fetched.link.roots.newest_root() {
                         fetched = View::fetch(Arc::clone(&link), Some(&fetched)).await;
                     }
                 }
                 view = Some(Arc::new(fetched));
                 sender.send_replace((Arc::clone(&link), view.clone()));
-                // A committed request ends the pause early.
+                // Slow fetches get longer pauses, to limit the load. A committed request ends the pause
+                // early.
                 let pause = (4 * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
                 drop(timeout(pause, actions.changed()).await);
             }
         });
-        this
+        source
     }
 
     /// Returns the newest link and view at once, and starts fetching the next view.
@@ -311,7 +326,10 @@ impl Source {
     pub(crate) async fn link_for_signing(&self) -> Arc<Link> {
         let (link, _) = self.latest();
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
-        if cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty() {
+        // The chain starts at the link's newest root, so it has earlier roots only if a successor was found.
+        let is_epoch_current =
+            cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty();
+        if is_epoch_current {
             return link;
         }
         Link::open(&self.access, Some(&link.roots)).await.map_or(link, Arc::new)
@@ -329,6 +347,7 @@ impl Source {
         let acted_at = *self.acted_at.borrow();
         let is_fresh = |view: &Arc<View>| view.fetched_at >= acted_at && view.fetched_at.elapsed() <= MAX_AGE;
         self.demand.notify_one();
+        // After the timeout, the old view is better than none.
         let _ = timeout(FRESH_VIEW_WAIT, changes.wait_for(|(_, view)| view.as_ref().is_some_and(is_fresh)))
             .await
             .is_ok();

@@ -53,23 +53,25 @@ enum ChangeSource {
 pub(crate) async fn describe_changes(context: &Context, loaded: Loaded<'_>, items: &mut [Waiting]) {
     let cluster = context.responding().cluster(TIMEOUT);
     let in_force = loaded.agreement.status.policies.in_force;
-    let mut known = context.console.changes.lock().await;
-    if known.len() > MAX_KNOWN_CHANGES {
-        known.clear();
+    let mut cache = context.console.changes.lock().await;
+    // Entries are never removed one by one, so this bounds the memory.
+    if cache.len() > MAX_KNOWN_CHANGES {
+        cache.clear();
     }
     for item in items.iter_mut().take(MAX_DESCRIBED) {
         let Some(source) = &item.source else { continue };
         let (ChangeSource::Plan(AwaitingPlan { plan: digest, .. }) | ChangeSource::Policies(digest)) = source;
         let key = (in_force, *digest);
-        if !known.contains_key(&key)
+        if !cache.contains_key(&key)
             && let Some(change) = fetch_change(&cluster, source).await
         {
-            known.insert(key, change);
+            cache.insert(key, change);
         }
-        item.change = known.get(&key).cloned();
+        item.change = cache.get(&key).cloned();
     }
 }
 
+/// Describes a plan's change, or the first lines of a policy change. Returns `None` if it cannot be fetched.
 async fn fetch_change(cluster: &ClusterConnection, source: &ChangeSource) -> Option<String> {
     match source {
         ChangeSource::Plan(awaiting) => {
@@ -94,6 +96,8 @@ pub(crate) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<
     all_items(loaded, me).into_iter().filter(|item| item.needs_me).collect()
 }
 
+/// Returns everything that waits for operators, proposals first. Without `me`, every item counts as needing a
+/// signature.
 pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
     let link = |action: &str, target: Option<&str>, digest: Digest| {
         let digest = digest.to_string();
@@ -103,7 +107,7 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
         }
         address("confirm", &query)
     };
-    let listed = |item: ReviewItem| {
+    let from_review_item = |item: ReviewItem| {
         let needs_me = me.is_none_or(|me| !has_signed(&item, &me.owner));
         match item {
             ReviewItem::Plan { target, seq, plan, awaits } => Waiting {
@@ -141,7 +145,7 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
             },
         }
     };
-    let proposal = |proposal: &Proposal| Waiting {
+    let from_proposal = |proposal: &Proposal| Waiting {
         kind: "proposal",
         title: proposal.change.to_string(),
         progress: proposal.to_string(),
@@ -157,9 +161,13 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
         .flatten()
         .map(|status| &status.proposal)
         .filter(|proposal| proposal.state == ProposalState::Waiting);
-    proposals.map(proposal).chain(review_items(&agreement.status).into_values().map(listed)).collect()
+    proposals
+        .map(from_proposal)
+        .chain(review_items(&agreement.status).into_values().map(from_review_item))
+        .collect()
 }
 
+/// Returns the items as a list. Only those that too few replicas report get a trust mark.
 pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
     html! { ul.list { @for item in items { li {
         (badge(Tone::Active, item.kind)) " " a href=(item.link) { (item.title) } " "

@@ -63,12 +63,14 @@ pub(super) async fn show(context: Context, subject: Result<Query<Subject>, Query
     respond(&context, build.await)
 }
 
+/// Handles a submitted confirmation form. After a timeout, the page says that the request may still be
+/// committed.
 pub(super) async fn sign(
     mut context: Context,
     subject: Result<Query<Subject>, QueryRejection>,
     entered: Result<Form<Confirmation>, FormRejection>,
 ) -> Response {
-    let unknown = |_| {
+    let outcome_unknown = |_| {
         Err(Box::new(Page::error(
             StatusCode::GATEWAY_TIMEOUT,
             "The outcome is not known yet",
@@ -80,10 +82,11 @@ pub(super) async fn sign(
         check_and_sign(&context, subject, entered).await
     };
     let page = tokio::time::timeout(ANSWER_TIMEOUT, signing).await;
-    respond(&context, page.unwrap_or_else(unknown))
+    respond(&context, page.unwrap_or_else(outcome_unknown))
 }
 
-/// These pages are never refreshed, so what is confirmed cannot change while it is read.
+/// Renders a page that belongs to no section. It is never refreshed, so it cannot change while the operator
+/// reads it.
 fn respond(context: &Context, page: Result<Page, Box<Page>>) -> Response {
     context.respond("", Ok(Page { is_live: false, ..page.unwrap_or_else(|page| *page) }))
 }
@@ -94,6 +97,8 @@ fn cannot_show(error: &ConsoleError) -> Box<Page> {
     Box::new(Page::error(status, "Nothing was signed", &error.describe()))
 }
 
+/// Builds the offer again, and signs and submits the chosen request if the offer is still what the page
+/// showed.
 async fn check_and_sign(
     context: &Context,
     subject: Result<Query<Subject>, QueryRejection>,
@@ -106,21 +111,24 @@ async fn check_and_sign(
     };
     let Form(entered) = entered.map_err(|error| refuse(StatusCode::BAD_REQUEST, &error.body_text()))?;
     let offer = Offer::build(context, &parameters(subject)?).await.map_err(|error| cannot_show(&error))?;
-    let again = |status, message: &str| {
+
+    let show_form_again = |status, message: &str| {
         Box::new(Page { status, ..form(context, &offer, &entered, &notice(Tone::Warning, &prose(message))) })
     };
+    // The form carries the digest of the offer that the operator saw.
     let choice = match offer.choices.iter().find(|choice| choice.label == entered.choice) {
         Some(choice) if entered.shown == Some(offer.digest(context)) => choice,
         Some(_) | None => {
             let message = "Nothing was signed, because this has changed since it was shown. Read it again.";
-            return Err(again(StatusCode::CONFLICT, message));
+            return Err(show_form_again(StatusCode::CONFLICT, message));
         }
     };
     let request = with_stop_details(choice.request.clone(), &entered)
-        .map_err(|why| again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
+        .map_err(|why| show_form_again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
+
     let session = OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer);
     let console = Arc::clone(&context.console);
-    // The request is seen through, and reported on the terminal, even if the browser has gone.
+    // In its own task, the request completes and is reported on the terminal even if the browser disconnects.
     let submitted = tokio::spawn(async move {
         let result = session.submit(request).await;
         match &result {
@@ -132,6 +140,7 @@ async fn check_and_sign(
         }
         result
     });
+
     let unconfirmed = |why: String| {
         Box::new(Page::error(
             StatusCode::BAD_GATEWAY,
@@ -150,6 +159,7 @@ async fn check_and_sign(
         Err(error @ ClientError::NotStopped(..)) => {
             Err(Box::new(Page::error(StatusCode::BAD_GATEWAY, "Not stopped", &error.describe())))
         }
+        // After any other error, the request may still be committed.
         Err(error) => Err(unconfirmed(error.describe())),
     }
 }
@@ -183,10 +193,13 @@ fn with_stop_details(
     Ok(stop_request(targets, mode, reason, lasts))
 }
 
+/// Builds the confirmation page, with what the operator has already `entered`, and a `problem` with the last
+/// attempt.
 fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {
     let is_stop = offer.choices.iter().any(|choice| matches!(choice.request, OperatorAction::Stop { .. }));
-    let has_stop_details =
-        !context.loaded().is_ok_and(|loaded| loaded.genesis.rules < quorate_documents::rules::Rules::Three);
+    // A stop's reason and end need rules 3. They are offered unless the cluster is known to have older rules.
+    let has_old_rules =
+        context.loaded().is_ok_and(|loaded| loaded.genesis.rules < quorate_documents::rules::Rules::Three);
     let content = html! { div.narrow {
         h1 { (offer.title) }
         (context.quorum_warning())
@@ -199,7 +212,7 @@ fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Mark
                 Some(_) => "There is nothing here for you to sign.",
                 None => (prose("This console is read-only. To sign, start it with an operator's `--operator-key` and without `--read-only`.")),
             }
-            @if is_stop && has_stop_details {
+            @if is_stop && !has_old_rules {
                 label { "Reason (optional)" input type="text" name="reason" value=(entered.reason) autofocus; }
                 label { "End the stop after (optional, such as 30m or 2h)" input type="text" name="lasts" value=(entered.lasts); }
             }
@@ -215,6 +228,8 @@ fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Mark
     Page::new(&offer.title, content)
 }
 
+/// Builds the page that confirms a committed request, with a caveat if it did less than the operator asked
+/// for.
 fn result_page(offer: &Offer, title: &str, event: &RequestCommittedEvent) -> Page {
     let caveat = if event.lacks_stop_details {
         Some(
@@ -224,13 +239,13 @@ fn result_page(offer: &Offer, title: &str, event: &RequestCommittedEvent) -> Pag
         event.is_undone_stop().then_some("A target was resumed again in the meantime.")
     };
     let text = event.to_string();
-    let more = text.lines().count().saturating_sub(MAX_RESULT_LINES);
+    let omitted_lines = text.lines().count().saturating_sub(MAX_RESULT_LINES);
     let content = html! { div.narrow {
         h1.health.good { (title) }
         @if let Some(caveat) = caveat { (notice(Tone::Warning, &prose(caveat))) }
         section.card {
             ul.list { @for line in text.lines().take(MAX_RESULT_LINES) { li { (prose(line.trim())) } } }
-            @if more > 0 { p.muted { "and " (more) " more targets" } }
+            @if omitted_lines > 0 { p.muted { "and " (omitted_lines) " more targets" } }
         }
         a.button href=(offer.back) autofocus { "Continue" }
     } };

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     ConsoleError,
     context::Context,
-    pages::plan::plan_cards,
+    pages::plan::{SignerNames, plan_cards},
     parts::{address, card, empty, named_link, notice},
 };
 use quorate_api::on_call::ReviewItem;
@@ -90,11 +90,13 @@ impl Choice {
 }
 
 impl Offer {
+    /// Builds the offer for the action in the page's address, from what the replicas confirm now.
     pub(super) async fn build(
         context: &Context,
         Subject { action, target, digest }: &Subject,
     ) -> Result<Self, ConsoleError> {
         let cluster = context.link.cluster(TIMEOUT);
+        // A stop is urgent and needs nothing confirmed, so it is offered even with too few replicas.
         if !matches!(action, Kind::Stop) {
             context.link.check_replica_count()?;
         }
@@ -136,7 +138,8 @@ fn selection(target: Option<TargetId>) -> (TargetSelection, String, String) {
     }
 }
 
-/// A stop is urgent, so its page asks no replica.
+/// Builds the offer to stop one target, or all if `target` is `None`. A stop is urgent, so this asks no
+/// replica.
 fn stop(context: &Context, target: Option<TargetId>) -> Offer {
     let (targets, name, back) = selection(target);
     let scope =
@@ -150,6 +153,7 @@ fn stop(context: &Context, target: Option<TargetId>) -> Offer {
     Offer { title: format!("Stop {name}"), content, choices, back }
 }
 
+/// Builds the offer to resume one target, or all if `target` is `None`. It lists their active stops.
 async fn resume(
     context: &Context,
     cluster: &ClusterConnection,
@@ -157,7 +161,8 @@ async fn resume(
 ) -> Result<Offer, ConsoleError> {
     let (targets, name, back) = selection(target);
     let active = cluster.client.fetch_active_stops(&targets, &cluster.root, |_, _| {}).await?;
-    let mut stops: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    // Group by description, so that one stop of many targets is listed once.
+    let mut targets_by_stop: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (target, target_stops) in &active.stops {
         for stop in target_stops {
             let since = match stop.since_ms {
@@ -166,12 +171,12 @@ async fn resume(
             };
             let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
             let description = format!("{} by {}{since}{details}", mode_name(stop.mode), stop.operator);
-            stops.entry(description).or_default().push(target.as_str());
+            targets_by_stop.entry(description).or_default().push(target.as_str());
         }
     }
     let list = html! {
-        @if stops.is_empty() { (empty("Nothing is stopped. Resuming only clears a backoff, a conflict or a halt.")) }
-        ul.list { @for (stop, targets) in &stops { li {
+        @if targets_by_stop.is_empty() { (empty("Nothing is stopped. Resuming only clears a backoff, a conflict or a halt.")) }
+        ul.list { @for (stop, targets) in &targets_by_stop { li {
             (stop)
             small { (format_count(targets.len(), "target")) ": " (targets[..targets.len().min(MAX_NAMED)].join(", ")) @if targets.len() > MAX_NAMED { ", …" } }
         } } }
@@ -200,6 +205,7 @@ async fn find_item<T>(
     Ok(cluster.client.fetch_review_items(&cluster.root).await?.into_iter().find_map(find))
 }
 
+/// Builds the offer to approve or reject the plan with this digest.
 async fn plan(
     context: &Context,
     cluster: &ClusterConnection,
@@ -207,15 +213,17 @@ async fn plan(
     digest: Digest,
 ) -> Result<Offer, ConsoleError> {
     let find = |item| match item {
-        ReviewItem::Plan { target: own, seq, plan, awaits } if (&own, plan) == (&target, digest) => {
-            Some(AwaitingPlan { target: own, seq, plan, awaits })
+        ReviewItem::Plan { target: item_target, seq, plan, awaits }
+            if (&item_target, plan) == (&target, digest) =>
+        {
+            Some(AwaitingPlan { target: item_target, seq, plan, awaits })
         }
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
     let awaiting = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("plan"))?;
     let certified = cluster.client.fetch_pending_plan(&awaiting, &cluster.roots).await?;
     let content = html! {
-        (plan_cards(context, &certified, false).await)
+        (plan_cards(context, &certified, SignerNames::Hidden).await)
         (card("Approvals", &confirmed(), &html! { (ApprovalProgress(&awaiting.awaits)) }))
     };
     let title = format!("Plan {} for {target}", awaiting.seq);
@@ -233,6 +241,7 @@ async fn plan(
     Ok(Offer { title, content, choices, back })
 }
 
+/// Builds the offer to approve or reject the waiting proposal with this ID.
 async fn proposal(
     context: &Context,
     cluster: &ClusterConnection,
@@ -261,24 +270,28 @@ async fn proposal(
         request(ProposalAction::Reject { target: target.clone(), proposal: id }),
     );
     if context.operator().is_some_and(|me| !proposal.needs_approval_from(&Party::from(me))) {
-        choices.remove(0); // Only "Reject" remains.
+        choices.remove(0); // Only "Reject" remains, because this operator's approval would not count.
     }
     let content = card("The proposal", &confirmed(), &facts);
     Ok(Offer { title: format!("Proposal for {target}"), content, choices, back: "review".to_owned() })
 }
 
+/// Builds the offer to sign the pending policy change with this digest, or to withdraw the operator's
+/// signature.
 async fn policy_change(
     context: &Context,
     cluster: &ClusterConnection,
     digest: Digest,
 ) -> Result<Offer, ConsoleError> {
     let find = |item| match item {
-        ReviewItem::PolicyChange { digest: own, signatures } if own == digest => Some(signatures),
+        ReviewItem::PolicyChange { digest: item_digest, signatures } if item_digest == digest => {
+            Some(signatures)
+        }
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
     let signatures = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("policy change"))?;
     let change = PolicyChange::fetch_pending(cluster, digest).await?;
-    let class = |line: &str| match line.chars().next() {
+    let class_of_line = |line: &str| match line.chars().next() {
         Some('+') => Some("good"),
         Some('-') => Some("bad"),
         Some('~') => Some("warning"),
@@ -286,14 +299,15 @@ async fn policy_change(
     };
     let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
     let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
-    let diff = html! { pre { @for line in text.lines() { span class=[class(line)] { (line) } } } };
-    let signed = html! { ul.list { @for signature in &signatures { li { (signature.operator) " for " (signature.owner) ", valid until " (date(signature.until_ms)) } } } };
+    let diff = html! { pre { @for line in text.lines() { span class=[class_of_line(line)] { (line) } } } };
+    let signature_list = html! { ul.list { @for signature in &signatures { li { (signature.operator) " for " (signature.owner) ", valid until " (date(signature.until_ms)) } } } };
     let warning = change.warning_on_enabled_proposers(cluster).await?;
     let content = html! {
         @if let Some(warning) = warning { (notice(Tone::Warning, &html! { "With this change, " (warning) "." })) }
         (card("Differences from the policies in force", &html! { (crate::parts::Trust::Verified) }, &diff))
-        (card("Signatures", &confirmed(), &signed))
+        (card("Signatures", &confirmed(), &signature_list))
     };
+
     let choice = context.operator().and_then(|me| {
         if signatures.iter().any(|signature| signature.operator == me.name) {
             let request = OperatorAction::WithdrawPolicies {};
@@ -304,6 +318,7 @@ async fn policy_change(
                 request,
             })
         } else {
+            // Each owner counts once, so a colleague's signature is enough.
             let is_needed = change.needs_owner(&me.owner)
                 && signatures.iter().all(|signature| signature.owner != me.owner);
             is_needed.then(|| Choice::sign(change.build_request()))
@@ -317,6 +332,7 @@ async fn policy_change(
     })
 }
 
+/// Builds the offer to sign the open motion with this digest. An owner who has signed it gets no button.
 async fn motion(
     context: &Context,
     cluster: &ClusterConnection,

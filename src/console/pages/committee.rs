@@ -13,10 +13,13 @@ use quorate_api::status::StatusSnapshot;
 use quorate_html::{Tone, badge, date, table};
 use quorate_knowledge::conduct::{ThreatLevel, comma_separated};
 
+/// Serves the committee page: the fault margin, the replicas and their statuses, the evidence and the epochs.
 pub(crate) async fn show(context: Context) -> Response {
     let build = || {
         let view = context.view()?;
         let agreement = view.agreement.as_ref();
+        // The margin counts how many more crashed or Byzantine replicas the committee tolerates. It can be
+        // negative.
         let content = html! {
             h1 { "Committee" }
             @if let Some((agreement, margin)) = agreement.and_then(|agreement| Some((agreement, agreement.status.margin.as_ref()?))) {
@@ -32,6 +35,8 @@ pub(crate) async fn show(context: Context) -> Response {
     context.respond("committee", build())
 }
 
+/// Returns the card that lists the root's replicas, each with its standing and conduct if the replicas report
+/// them.
 fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
     let root = context.link.roots.newest_root();
     let conduct = agreement.and_then(|agreement| agreement.status.conduct.as_ref());
@@ -45,18 +50,18 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
         td.fit { (replica.owner) }
         td.fit { code { (format!("{:.12}", replica.keyid.to_string())) } }
         @match conduct_of(index) {
-            Some((summary, respond)) => {
+            Some((summary, are_sanctions_enforced)) => {
                 td.number { (summary.standing) }
                 td.wide {
                     @if summary.patterns.is_empty() && summary.responses.is_empty() { (badge(Tone::Good, "no faults seen")) }
                     @if !summary.patterns.is_empty() { (badge(Tone::Warning, &comma_separated(summary.patterns.iter().map(|found| found.pattern)))) " " }
-                    @if !summary.responses.is_empty() { (summary.format_responses(respond)) }
+                    @if !summary.responses.is_empty() { (summary.format_responses(are_sanctions_enforced)) }
                 }
             },
             None => td.muted colspan="2" { "not known" },
         }
     } } };
-    let marks = html! {
+    let trust_marks = html! {
         (Trust::Verified)
         @if let Some((agreement, conduct)) = agreement.zip(conduct) {
             span.muted { @if conduct.threat.level > ThreatLevel::Low { "Threat level " (conduct.threat.level) ". " } "Standing and conduct:" } (context.trust(agreement.conduct_shared_by))
@@ -71,11 +76,13 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
             (root.root().owners.len()) " owners. Operators: " (comma_separated(std::collections::BTreeSet::from_iter(operators))) "."
         }
     };
-    card("Replicas", &marks, &content)
+    card("Replicas", &trust_marks, &content)
 }
 
+/// Returns a table of what each replica reports about itself. None of it is verified, so its lists are cut
+/// short.
 fn claims(view: &View) -> Markup {
-    let links = |status: &StatusSnapshot| {
+    let peer_badges = |status: &StatusSnapshot| {
         html! { @for peer in status.peers.iter().take(16) {
             @match (peer.connected, peer.not_voting) {
                 (false, _) => (badge(Tone::Bad, &format!("{} down", peer.replica))),
@@ -95,7 +102,7 @@ fn claims(view: &View) -> Markup {
                     @for reason in status.not_ready.iter().take(3) { small { (reason.detail) } }
                 }
                 td.number { (status.height) }
-                td.wide { (links(status)) }
+                td.wide { (peer_badges(status)) }
                 td.fit { (status.store.state.as_str()) }
                 td.fit { (status.version) }
             },
@@ -105,6 +112,7 @@ fn claims(view: &View) -> Markup {
     table(&["Address", "Name", "Status", "Height", "Links", "Database", "Version"], &rows)
 }
 
+/// Returns the card that lists the proofs of misbehaviour on which the replicas agree.
 fn evidence(agreement: Option<&Agreement>) -> Markup {
     let content = match agreement.map(|agreement| &agreement.status.evidence[..]) {
         None => empty("No replica answers."),
@@ -120,13 +128,16 @@ fn evidence(agreement: Option<&Agreement>) -> Markup {
     card("Evidence", &html! {}, &content)
 }
 
+/// Returns the card that lists the newest roots.
 fn epochs(context: &Context) -> Markup {
+    /// An expiry from this time on (about the year 6400) is shown as "never".
+    const FAR_FUTURE_MS: u64 = 1 << 47;
     let roots = Vec::from_iter(context.link.roots.iter());
     let rows = html! { @for root in roots.iter().rev().take(20) { tr {
         td.number { (root.root().epoch) }
         td.number { (root.root().replicas.len()) }
         td.fit { (root.root().protocol.name()) @if root.root().recovery.is_some() { ", recovered" } }
-        td { @if root.root().not_after.as_millis() < 1 << 47 { (date(root.root().not_after)) } @else { "never" } }
+        td { @if root.root().not_after.as_millis() < FAR_FUTURE_MS { (date(root.root().not_after)) } @else { "never" } }
     } } };
     card(
         "Epochs",

@@ -52,6 +52,7 @@ pub(crate) async fn policy(context: Context, query: Parameters) -> Response {
     context.respond("policies", build_policy(&context, query).await)
 }
 
+/// Builds the page of one target, with the policies that act on it.
 async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
     let query = parameters(query)?;
     let loaded = context.loaded()?;
@@ -59,9 +60,9 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     let found = id.and_then(|id| loaded.genesis.target(&id).zip(loaded.agreement.target(&id)));
     let (target, (row, _)) =
         found.ok_or_else(|| missing(&format!("No target is named {:?}.", query.name)))?;
-    let acts_on_it =
+    let acts_on_target =
         |policy: &&Policy| policy.action.as_ref().is_some_and(|action| action.target == target.id);
-    let policies = Vec::from_iter(loaded.genesis.policies.iter().filter(acts_on_it));
+    let policies = Vec::from_iter(loaded.genesis.policies.iter().filter(acts_on_target));
     let (tone, state) = States::new(loaded).of_target(row);
     let content = html! {
         div.heading { h1 { (target.id) } (badge(tone, &state)) (target_trust(context, loaded, row)) (buttons(context, row)) }
@@ -71,20 +72,22 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     Ok(Page::new(&query.name, content))
 }
 
+/// Builds the page of one policy, with the stops and buttons of its target if it has one.
 async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
     let query = parameters(query)?;
     let loaded = context.loaded()?;
     let Some(policy) = loaded.genesis.policy(&query.name) else {
+        // A template is not among the policies. Only its instances are.
         return build_template(loaded, &query.name);
     };
     let row =
         policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
     let states = States::new(loaded);
-    let described = PolicyThresholds::from_policy(policy);
+    let thresholds = PolicyThresholds::from_policy(policy);
     let (tone, state) = states.of_policy(policy);
     let facts = html! { dl.facts {
-        dt { "Reads" } dd { (described.indicator) }
-        dt { "Condition" } dd { (described.condition) }
+        dt { "Reads" } dd { (thresholds.indicator) }
+        dt { "Condition" } dd { (thresholds.condition) }
         dt { "Mode" } dd { (states.mode(policy)) }
         @if let Some(action) = &policy.action {
             dt { "Target" } dd { (named_link("target", action.target.as_str())) }
@@ -120,7 +123,8 @@ fn build_template(loaded: Loaded<'_>, name: &str) -> Result<Page, Box<Page>> {
     Ok(Page::new(name, content))
 }
 
-/// Returns the sections that both pages have. `kind` is `target` or `policy`.
+/// Returns the timeline, the explanation, the `facts` and the history of a target or a policy. `kind` is
+/// `target` or `policy`.
 async fn sections(
     context: &Context,
     kind: &'static str,
@@ -135,11 +139,11 @@ async fn sections(
         reasons(context, name, policies),
         History::fetch(context, &filter, MAX_ENTRIES)
     );
-    let spans = html! { div.actions { @for option in Span::ALL {
+    let period_buttons = html! { div.actions { @for option in Span::ALL {
         a.button.small href=(address(kind, &[("name", name), ("span", option.name())])) aria-current=[(option == *span).then_some("true")] { (option.name()) }
     } } };
     html! {
-        (card("Timeline", &spans, &chart))
+        (card("Timeline", &period_buttons, &chart))
         div.columns {
             (card("Why", &html! {}, &or_failure(reasons.as_ref().map(Markup::clone))))
             (card("Details", &html! {}, facts))
@@ -148,8 +152,10 @@ async fn sections(
     }
 }
 
+/// Returns the buttons to review a target's plan, resume it or stop it. A read-only console has none.
 pub(super) fn buttons(context: &Context, row: &TargetStatus) -> Markup {
     let link = |action: &str| address("confirm", &[("action", action), ("target", row.target.as_str())]);
+    // A resume also clears a conflict or a backoff.
     let may_resume = !row.stopped_by.is_empty() || row.contested.is_some() || row.backoff_until_ms.is_some();
     html! { @if context.operator().is_some() { div.actions {
         @if row.awaits.is_some() { a.button href={ (link("plan")) "&digest=" (row.plan) } { "Review plan " (row.seq) } }
@@ -179,6 +185,7 @@ fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Markup {
     }
 }
 
+/// Returns a target's state, limits, owner and newest plan as a definition list.
 fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Markup {
     let heads = loaded.view.heads.as_ref();
     html! { dl.facts {
@@ -195,6 +202,8 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Mark
     } }
 }
 
+/// Fetches why each of `policies` does or does not act, as `quorate why` shows it. With more than two
+/// policies, only the first has its steps listed.
 async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, ClientError> {
     let ask = |replica| fetch_all(replica, name.to_owned(), None);
     let answers = context.responding().replicas.ask_all(ask, std::collections::BTreeMap::is_empty).await?;
@@ -208,7 +217,8 @@ async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<
     })
 }
 
-fn reason(context: &Context, line: &WhyLine<'_>, has_steps: bool) -> Markup {
+/// Renders the explanation of one policy, and its steps if `shows_steps` is set.
+fn reason(context: &Context, line: &WhyLine<'_>, shows_steps: bool) -> Markup {
     let Explanation { policy, summary, until_ms, next, steps, .. } = line.explanation;
     let tone = |state: StepState| match state {
         StepState::Blocked => Tone::Bad,
@@ -221,7 +231,7 @@ fn reason(context: &Context, line: &WhyLine<'_>, has_steps: bool) -> Markup {
             h3 { (named_link("policy", policy)) ": " (summary) @if let Some(until) = until_ms { ", until " (format_date(*until)) } }
             (context.trust(line.confirmed_by))
         }
-        @if has_steps { table.steps { @for Step { link, state, detail } in steps { tr {
+        @if shows_steps { table.steps { @for Step { link, state, detail } in steps { tr {
             td.fit { (badge(tone(*state), state.into())) }
             td.fit.muted { (<&str>::from(link).replace('_', " ")) }
             td { (detail) }

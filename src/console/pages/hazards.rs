@@ -18,6 +18,7 @@ const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
 /// The longest timeline that is shown. An honest replica's are shorter.
 const MAX_TIMELINE_ENTRIES: usize = 1000;
 
+/// Serves the page of races and deadlocks, merged from the replicas' lists.
 pub(crate) async fn show(context: Context) -> Response {
     let ask = |replica: ReplicaClient| async move {
         fetch_page_up_to::<HazardsPage>(&replica, routes::HAZARDS, MAX_PAGE_BYTES).await
@@ -43,7 +44,9 @@ fn merge_hazards<'a>(
     let lists = Vec::from_iter(pages.map(|page| &page.hazards[..page.hazards.len().min(MAX_HAZARDS)]));
     let mut hazards: Vec<(&Hazard, usize)> = Vec::new();
     for hazard in lists.iter().copied().flatten() {
-        if hazard.timeline.len() > MAX_TIMELINE_ENTRIES || hazards.iter().any(|(known, _)| *known == hazard) {
+        // Only a faulty replica sends such a long timeline.
+        let is_oversized = hazard.timeline.len() > MAX_TIMELINE_ENTRIES;
+        if is_oversized || hazards.iter().any(|(known, _)| *known == hazard) {
             continue;
         }
         let reported_by = lists.iter().filter(|list| list.contains(hazard)).count();

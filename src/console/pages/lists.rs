@@ -59,17 +59,19 @@ impl ListQuery {
         self.q.to_lowercase().split_whitespace().all(|word| all.contains(word))
     }
 
-    /// Returns a list's page. `row` is called only for the rows that are shown.
+    /// Returns one page of a list, with its search form. `render_row` is called only for the rows that are
+    /// shown.
     fn page<T>(
         &self,
         title: &str,
         filters: Filters,
         headings: &[&str],
         rows: &[T],
-        row: impl Fn(&T) -> Markup,
+        render_row: impl Fn(&T) -> Markup,
     ) -> Page {
         let path = title.to_lowercase();
         let (shown, links) = paged(rows, self.page, &path, &[("q", &self.q), ("show", &self.show)]);
+        // The form is in the part that is never refreshed, so that it keeps what the user types.
         let fixed = html! {
             h1 { (title) }
             form.actions role="search" action=(path) {
@@ -82,7 +84,7 @@ impl ListQuery {
         };
         let content = html! { section.card {
             @if !rows.is_empty() {
-                (table(headings, &html! { @for item in shown { (row(item)) } })) (links)
+                (table(headings, &html! { @for item in shown { (render_row(item)) } })) (links)
             } @else if self.q.is_empty() && self.show.is_empty() {
                 (empty(&format!("The cluster has no {path}. Add some with `quorate policy apply`.")))
             } @else {
@@ -93,43 +95,52 @@ impl ListQuery {
     }
 }
 
+/// Serves the list of targets, filtered by the query, with the most urgent first.
 pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
     let readings = fetch_readings(&context).await;
     let build = || {
         let query = parameters(query)?;
         let loaded = context.loaded()?;
         let states = States::new(loaded);
-        let mut by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut readings_by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for policy in &loaded.genesis.policies {
             if let Some((action, reading)) = policy.action.as_ref().zip(readings.get(&policy.name)) {
-                by_target.entry(&action.target).or_default().push((&policy.indicator.selector.name, reading));
+                readings_by_target
+                    .entry(&action.target)
+                    .or_default()
+                    .push((&policy.indicator.selector.name, reading));
             }
         }
-        by_target.values_mut().for_each(Vec::dedup);
+        // Several policies of a target often have the same reading.
+        readings_by_target.values_mut().for_each(Vec::dedup);
+
         let is_shown = |row: &&TargetStatus| {
-            let passes = match query.show.as_str() {
+            let passes_filter = match query.show.as_str() {
                 "attention" => {
                     let (tone, _) = states.of_target(row);
+                    // Tones are ordered from the most to the least urgent.
                     tone <= Tone::Warning
                 }
                 "stopped" => !row.stopped_by.is_empty(),
                 "waiting" => row.awaits.is_some(),
                 _ => true,
             };
-            passes && query.matches(&[row.target.as_str(), &row.owner])
+            passes_filter && query.matches(&[row.target.as_str(), &row.owner])
         };
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
         rows.sort_by_cached_key(|row| {
             let (tone, _) = states.of_target(row);
+            // Healthy and quiet targets keep their order.
             tone.min(Tone::Good)
         });
-        let row = |row: &&TargetStatus| {
+
+        let render_row = |row: &&TargetStatus| {
             let (tone, state) = states.of_target(row);
             html! { tr {
                 td.wide { (named_link("target", row.target.as_str())) }
                 td { (badge(tone, &state)) }
                 td.fit { @if let Some(state) = row.state { (state) } @else { span.muted { "not reported" } } }
-                td { @for (metric, reading) in by_target.get(&row.target).into_iter().flatten().take(MAX_READINGS) { div { (reading) " " span.muted { (metric) } } } }
+                td { @for (metric, reading) in readings_by_target.get(&row.target).into_iter().flatten().take(MAX_READINGS) { div { (reading) " " span.muted { (metric) } } } }
                 td.fit { @if row.seq != CycleNumber::ZERO { a href=(plan_address(row.target.as_str(), row.seq)) { "plan " (row.seq) } } }
                 td.fit { (row.owner) }
                 td.fit { (target_trust(&context, loaded, row)) }
@@ -140,7 +151,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
             TARGET_FILTERS,
             &["Target", "Status", "State", "Readings", "Newest plan", "Owner", "Source"],
             &rows,
-            row,
+            render_row,
         );
         if query.show == "stopped" && !rows.is_empty() && context.operator().is_some() {
             page.content = html! { div.heading { a.button href="confirm?action=resume" { "Resume all" } } (page.content) };
@@ -155,7 +166,8 @@ async fn fetch_readings(context: &Context) -> BTreeMap<String, String> {
     let ask = |replica: ReplicaClient| async move {
         fetch_page::<CurrentReadings>(&replica, routes::CURRENT_READINGS, &[]).await
     };
-    let Ok(answers) = context.responding().replicas.ask_all(ask, |_| false).await else {
+    let is_empty = |_: &CurrentReadings| false;
+    let Ok(answers) = context.responding().replicas.ask_all(ask, is_empty).await else {
         return BTreeMap::new();
     };
     let mut counts = BTreeMap::<(&String, &String), usize>::new();
@@ -186,14 +198,16 @@ pub(super) struct States<'a> {
 }
 
 impl<'a> States<'a> {
+    /// Indexes the cluster's findings and problems by target and policy.
     pub(super) fn new(loaded: Loaded<'a>) -> Self {
         let status = &loaded.agreement.status;
         let learning =
             status.hindered.iter().filter(|blocked| ["learning", "constant"].contains(&blocked.by.as_str()));
         let mut problems = Vec::from_iter(loaded.view.health.iter());
-        // The last one of each subject stays in the map.
+        // The most urgent come last, because the last problem of each subject stays in the maps.
         problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.kind)));
         let genesis = loaded.genesis;
+        // A problem of a policy that pages people is also shown on that policy's target.
         let pages =
             problems.iter().filter(|problem| problem.severity == Severity::Page).filter_map(|problem| {
                 let Subject::Policy(name) = &problem.subject else { return None };
@@ -209,12 +223,14 @@ impl<'a> States<'a> {
         }
     }
 
+    /// Returns the tone and text of a target's badge. A stop comes first, then a paging problem of one of its
+    /// policies, then a problem of its own.
     pub(super) fn of_target(&self, row: &TargetStatus) -> (Tone, String) {
         if !row.stopped_by.is_empty() {
             return (Tone::Bad, "stopped".to_owned());
         }
-        let own = self.problems.get(&Subject::Target(row.target.to_string()));
-        let (tone, state) = match self.pages.get(&row.target).or(own) {
+        let own_problem = self.problems.get(&Subject::Target(row.target.to_string()));
+        let (tone, state) = match self.pages.get(&row.target).or(own_problem) {
             Some(problem) => return describe_problem(problem),
             None if row.awaits.is_some() => (Tone::Active, "awaiting approval"),
             None if row.mode != Mode::Act => (Tone::Quiet, "awaiting its next plan"),
@@ -231,6 +247,7 @@ impl<'a> States<'a> {
         problems.filter(|problem| problem.severity != Severity::Note).min_by_key(|problem| problem.severity)
     }
 
+    /// Returns the tone and text of a policy's badge.
     pub(super) fn of_policy(&self, policy: &Policy) -> (Tone, String) {
         let (tone, state) = match self.blocked(policy) {
             Some(problem) => return describe_problem(problem),
@@ -242,11 +259,14 @@ impl<'a> States<'a> {
         (tone, state.to_owned())
     }
 
+    /// Describes what a policy does when it fires.
     pub(super) fn mode(&self, policy: &Policy) -> &'static str {
         let genesis = self.loaded.genesis;
         let Some(action) = &policy.action else {
             return if genesis.governance.asks_for_page(&policy.name) { "pages" } else { "only watches" };
         };
+        // A policy acts only if both it and its target are in act mode, and a risky one has an independent
+        // witness.
         let acts = action.controls.mode == PolicyMode::Act
             && genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Act)
             && quorate_plan::check_witness_independence(policy, action, genesis).is_ok();
@@ -254,6 +274,7 @@ impl<'a> States<'a> {
     }
 }
 
+/// Serves the list of policies, filtered by the query. Firing policies come first, then the most urgent.
 pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
     let readings = fetch_readings(&context).await;
     let build = || {
@@ -261,22 +282,23 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         let loaded = context.loaded()?;
         let states = States::new(loaded);
         let is_shown = |policy: &&Policy| {
-            let passes = match query.show.as_str() {
+            let passes_filter = match query.show.as_str() {
                 "firing" => states.firing.contains(policy.name.as_str()),
                 "blocked" => states.blocked(policy).is_some(),
                 "shadow" => states.mode(policy) == "shadow",
                 _ => true,
             };
             let target = policy.action.as_ref().map_or("", |action| action.target.as_str());
-            passes && query.matches(&[&policy.name, target, &policy.indicator.selector.name])
+            passes_filter && query.matches(&[&policy.name, target, &policy.indicator.selector.name])
         };
         let mut rows = Vec::from_iter(loaded.genesis.policies.iter().filter(is_shown));
         rows.sort_by_cached_key(|policy| {
             let is_firing = states.firing.contains(policy.name.as_str());
             let (tone, _) = states.of_policy(policy);
+            // Healthy and quiet policies keep their order.
             (!is_firing, tone.min(Tone::Good))
         });
-        let row = |policy: &&Policy| {
+        let render_row = |policy: &&Policy| {
             let (tone, state) = states.of_policy(policy);
             html! { tr {
                 td { (named_link("policy", &policy.name)) }
@@ -292,7 +314,7 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
             POLICY_FILTERS,
             &["Policy", "Status", "Now", "Reads", "Target", "Mode"],
             &rows,
-            row,
+            render_row,
         ))
     };
     context.respond("policies", build())

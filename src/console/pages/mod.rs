@@ -18,6 +18,8 @@ use axum::{
 
 use super::context::{Context, Page};
 
+/// Serves an error page for an unknown path directly below the secret, and redirects any other path to the
+/// overview.
 pub(super) async fn not_found(context: Context, uri: axum::http::Uri) -> Response {
     // The relative links of a page work only one step below the secret.
     match uri.path().split('/').collect::<Vec<_>>()[..] {

@@ -21,19 +21,22 @@ const MAX_PROBLEMS: usize = 12;
 const MAX_LISTED: usize = 5;
 const MAX_ENTRIES: usize = 12;
 
+/// Serves the overview, which starts with the pipelines if the team has a watcher.
 pub(crate) async fn show(context: Context) -> Response {
     let (pipelines, page) = tokio::join!(super::pipelines::section(&context), build(&context));
-    // The pipelines matter most while the replica is down.
+    // Even an error page gets the pipelines, which matter most while the replica is down.
     let mut page = page.unwrap_or_else(|page| *page);
-    if let Some((section, are_well)) = pipelines {
+    if let Some((section, are_pipelines_healthy)) = pipelines {
         page.content = html! { (section) (page.content) };
-        if !are_well {
+        if !are_pipelines_healthy {
             "(!) Overview".clone_into(&mut page.title);
         }
     }
     context.respond(".", Ok(page))
 }
 
+/// Builds the part of the overview about quorate itself: health, problems, items to review and recent
+/// activity.
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
     let stale = if view.health.level == ServiceLevel::Holding {
@@ -51,33 +54,36 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
     // What waits for operators has its own section.
     let mut problems = summarize(stale.iter().chain(view.health.iter()), view.fetched_ms);
     problems.retain(|line| line.cause().kind != ProblemKind::AwaitingReview);
+
     let history = History::fetch(context, &[], MAX_ENTRIES).await;
     let mut waiting = items_to_review(loaded, context.operator());
-    let listed = waiting.len().min(MAX_LISTED);
-    describe_changes(context, loaded, &mut waiting[..listed]).await;
-    let whom = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
+    let listed_count = waiting.len().min(MAX_LISTED);
+    describe_changes(context, loaded, &mut waiting[..listed_count]).await;
+    let review_title = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
     let to_review = html! {
-        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..listed])) }
+        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..listed_count])) }
         @if waiting.len() > MAX_LISTED { p { a href="review" { "All " (waiting.len()) " items" } } }
     };
     let activity = history.as_ref().map(|history| {
         history.table(MAX_ENTRIES, "Nothing has happened yet. Findings and plans will appear here.")
     });
+
     let has_stops = agreement.status.targets.iter().any(|row| !row.stopped_by.is_empty());
-    let resume = html! { @if has_stops && context.operator().is_some() {
+    let resume_button = html! { @if has_stops && context.operator().is_some() {
         div.actions { a.button.small href="confirm?action=resume" { "Resume all" } }
     } };
-    let (first, rest) = headline.split_at(1);
+    let (first_letter, rest) = headline.split_at(1);
+    // With a watcher, the pipelines provide the page's main heading.
     let content = html! {
         @if context.console.watcher.is_some() {
             h2 { "quorate itself: " (badge(tone, headline)) }
         } @else {
-            h1.health.(tone.class()) { (first.to_uppercase()) (rest) }
+            h1.health.(tone.class()) { (first_letter.to_uppercase()) (rest) }
         }
         (tiles(context, loaded))
         div.columns {
-            (card("Problems", &resume, &problem_list(context, &view.health, &problems)))
-            @if context.uses("review") { (card(whom, &html! {}, &to_review)) }
+            (card("Problems", &resume_button, &problem_list(context, &view.health, &problems)))
+            @if context.uses("review") { (card(review_title, &html! {}, &to_review)) }
         }
         (card("Recent activity", &html! {}, &or_failure(activity)))
     };
@@ -99,9 +105,12 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
     })
 }
 
+/// Returns the list of problems, each with its next step.
 fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Markup {
     let reported_by = |cause: &Problem| {
         let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause))?;
+        // There is no agreement to show if the console found the problem, or if only one replica can observe
+        // it.
         (merged.reported_by > 0 && !cause.kind.is_local()).then_some(merged.reported_by)
     };
     html! {
@@ -123,10 +132,11 @@ fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -
 /// Returns the address of the page on which a problem's next step is taken or explained.
 fn next_page(line: &ProblemLine<'_>) -> String {
     let cause = line.cause();
-    let is_one = line.problems.get(1).is_none_or(|next| next.kind != cause.kind);
+    // A line lists its causes first. Several causes of one kind link to a filtered list.
+    let has_one_subject = line.problems.get(1).is_none_or(|next| next.kind != cause.kind);
     match &cause.subject {
-        Subject::Policy(name) if is_one => address("policy", &[("name", name)]),
-        Subject::Target(name) if is_one => address("target", &[("name", name)]),
+        Subject::Policy(name) if has_one_subject => address("policy", &[("name", name)]),
+        Subject::Target(name) if has_one_subject => address("target", &[("name", name)]),
         Subject::Target(_) => address("targets", &[("show", "attention")]),
         Subject::Policy(_) | Subject::Source(_) => address("policies", &[("show", "blocked")]),
         Subject::Cluster if cause.kind.area() == Area::Telemetry => {
@@ -136,6 +146,8 @@ fn next_page(line: &ProblemLine<'_>) -> String {
     }
 }
 
+/// Returns the tiles that count ready replicas, targets and firing policies, and a notice that names those
+/// policies.
 fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> Markup {
     let status = &agreement.status;
     let ready = view

@@ -61,6 +61,8 @@ pub(super) async fn section(context: &Context) -> Option<(Markup, bool)> {
     Some((content, tone == Tone::Good))
 }
 
+/// Returns the overview's main heading. It is good only if there is no incident and every pipeline has been
+/// read.
 fn headline(Pipelines { engines, incidents }: &Pipelines) -> (Tone, String) {
     let pages = incidents.iter().filter(|incident| incident.is_page()).count();
     let total = format_count(engines.iter().filter_map(|engine| engine.pipelines).sum(), "pipeline");
@@ -78,10 +80,13 @@ fn headline(Pipelines { engines, incidents }: &Pipelines) -> (Tone, String) {
     }
 }
 
+/// Returns an incident's list item, with links to its remedy policies and to the engine.
 fn describe(context: &Context, incident: &Incident) -> Markup {
     let policies = context.loaded().map_or(&[][..], |loaded| &loaded.genesis.policies);
-    let remedies =
-        policies.iter().filter(|policy| pipeline_of(policy).is_some_and(|(_, own)| own == incident.name));
+    let remedies = policies
+        .iter()
+        .filter(|policy| pipeline_of(policy).is_some_and(|(_, pipeline)| pipeline == incident.name));
+    // Other schemes, such as `javascript:`, must not become links.
     let link = incident.url.as_ref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
     html! { li {
         (badge(if incident.is_page() { Tone::Bad } else { Tone::Warning }, &incident.level)) " "
@@ -117,6 +122,7 @@ pub(crate) async fn silence(
     }
 }
 
+/// Validates the form, and sends the silence to the watcher. The error is the page to show instead.
 async fn store(
     context: &Context,
     subject: Result<Query<Subject>, QueryRejection>,
@@ -124,19 +130,23 @@ async fn store(
 ) -> Result<(), Box<Page>> {
     let Subject { name } = parameters(subject)?;
     let watcher = context.console.watcher.as_ref().ok_or_else(|| missing("This team has no watcher."))?;
-    let again = |status, problem: &str| Box::new(Page { status, ..form(&name, entered, Some(problem)) });
+    let show_form_again =
+        |status, problem: &str| Box::new(Page { status, ..form(&name, entered, Some(problem)) });
     if context.operator().is_none() {
-        return Err(again(StatusCode::FORBIDDEN, "This console is read-only."));
+        return Err(show_form_again(StatusCode::FORBIDDEN, "This console is read-only."));
     }
     let duration_ms = parse_duration(entered.lasts.trim())
-        .ok_or_else(|| again(StatusCode::BAD_REQUEST, "Give a duration, such as 30m or 2h."))?;
+        .ok_or_else(|| show_form_again(StatusCode::BAD_REQUEST, "Give a duration, such as 30m or 2h."))?;
     let request = SilenceRequest { name: name.clone(), duration_ms, reason: entered.reason.clone() };
-    match watcher.silence(&request).await {
-        Some(refusal) => Err(again(StatusCode::BAD_REQUEST, &refusal)),
+    let refusal = watcher.silence(&request).await;
+    match refusal {
+        Some(reason) => Err(show_form_again(StatusCode::BAD_REQUEST, &reason)),
         None => Ok(()),
     }
 }
 
+/// Builds the form that silences the incident `name`, with the `problem` of the last attempt if there was
+/// one.
 fn form(name: &str, entered: &Entered, problem: Option<&str>) -> Page {
     let title = format!("Silence {name}");
     let content = html! { div.narrow {

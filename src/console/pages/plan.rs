@@ -35,10 +35,19 @@ pub(crate) struct PlanQuery {
     seq: u64,
 }
 
+/// Whether a plan's card names the replicas that signed it.
+#[derive(Clone, Copy)]
+pub(crate) enum SignerNames {
+    Shown,
+    /// For a confirmation page, which must be the same each time. Replicas may serve different quorums.
+    Hidden,
+}
+
 pub(crate) async fn show(context: Context, query: Result<Query<PlanQuery>, QueryRejection>) -> Response {
     context.respond("targets", build(&context, query).await)
 }
 
+/// Builds the page of the plan that the query names.
 async fn build(
     context: &Context,
     query: Result<Query<PlanQuery>, QueryRejection>,
@@ -59,23 +68,24 @@ async fn build(
             h1 { "Plan " (seq) " for " (named_link("target", target.as_str())) }
             @if let Some((row, _)) = row { (buttons(context, row)) }
         }
-        div.columns { (plan_cards(context, &plan, true).await) }
+        div.columns { (plan_cards(context, &plan, SignerNames::Shown).await) }
         (card("Approvals, receipt and effect", &html! {}, &or_failure(outcome)))
     };
     Ok(Page::new(format!("Plan {seq} for {target}"), content))
 }
 
+/// Returns the first copy of this plan from any replica that has a valid certificate.
 async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Certified<Plan>> {
     let after = seq.saturating_sub(1).to_string();
     let before = seq.saturating_add(1).to_string();
     let query = [("target", target.as_str()), ("after", &after), ("before", &before)];
-    // Replicas of earlier releases reject `before`.
+    // Replicas of earlier releases reject `before`, so the second path omits it.
     let paths = [&query[..], &query[..2]].map(|query| address(routes::PLANS, query));
     let ask = |replica: ReplicaClient| {
-        let [path, earlier] = paths.clone();
+        let [path, fallback_path] = paths.clone();
         async move {
             match replica.get(&path, MAX_PAGE_BYTES).await {
-                Err(_) => replica.get(&earlier, MAX_PAGE_BYTES).await.map_err(NoAnswer::new),
+                Err(_) => replica.get(&fallback_path, MAX_PAGE_BYTES).await.map_err(NoAnswer::new),
                 Ok(body) => Ok(body),
             }
         }
@@ -96,38 +106,43 @@ async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Ce
     None
 }
 
-/// Fetches the entries about a plan. Replicas of earlier releases cannot select them.
+/// Fetches the history entries about one plan.
 async fn fetch_outcome(context: &Context, target: &TargetId, seq: u64) -> Result<History, ClientError> {
     let filter = |key, value| [("target", target.to_string()), (key, value)];
     if let Ok(history) = History::fetch(context, &filter("plan", seq.to_string()), MAX_ENTRIES).await {
         return Ok(history);
     }
+    // Replicas of earlier releases cannot select one plan, so fetch the entries of many and filter them here.
     let mut history = History::fetch(context, &filter("plans", "true".to_owned()), 8 * MAX_ENTRIES).await?;
     history.entries.retain(|(entry, _)| entry.plan == Some(CycleNumber::new(seq)));
     Ok(history)
 }
 
-/// Returns the cards with a plan's change and its cause. Replicas may serve different quorums of signatures, so the
-/// names of the signers are optional.
+/// Returns the cards with a plan's change and its cause.
 pub(crate) async fn plan_cards(
     context: &Context,
     certified: &Certified<Plan>,
-    names_signers: bool,
+    signer_names: SignerNames,
 ) -> Markup {
     let plan = certified.document();
     let cluster = context.responding().cluster(QUERY_TIMEOUT);
     let cause = {
         let mut plans = context.console.plans.lock().await;
+        // An evidence bundle that was missing at the last request may be available now.
         plans.forget_missing_bundle();
         plans.context(&cluster, plan).await
     };
     let root = cluster.roots.root_for_epoch(plan.epoch);
-    let signer = |key| {
+    let describe_signer = |key| {
         let index = root?.committee().index_of_key_id(key)?;
         Some(format!("{index} ({})", root?.operators().owner_of(index)?))
     };
-    let signers = Vec::from_iter(BTreeSet::from_iter(certified.signers().iter().copied().filter_map(signer)));
-    let signers = if names_signers { signers.join(", ") } else { "a quorum of replicas".to_owned() };
+    let signers =
+        Vec::from_iter(BTreeSet::from_iter(certified.signers().iter().copied().filter_map(describe_signer)));
+    let signers = match signer_names {
+        SignerNames::Shown => signers.join(", "),
+        SignerNames::Hidden => "a quorum of replicas".to_owned(),
+    };
     let risk = match plan.risk {
         Risk::Low => "low",
         Risk::Medium => "medium",
@@ -144,7 +159,7 @@ pub(crate) async fn plan_cards(
         dt { "Signed by" } dd { (signers) " in epoch " (plan.epoch) }
         dt { "Digest" } dd { code { (certified.digest()) } }
     } };
-    let seen = html! { dl.facts {
+    let cause_facts = html! { dl.facts {
         dt { "Cause" } dd { (describe_reason(plan.reason)) }
         @if let Some(PlanContext { policy, indicator, reading, condition, finding }) = &cause {
             dt { "Policy" } dd { (named_link("policy", policy)) }
@@ -157,6 +172,6 @@ pub(crate) async fn plan_cards(
     } };
     html! {
         (card("The change", &html! { (Trust::Verified) }, &change))
-        (card("What was seen", &html! { @if cause.is_some() { (Trust::Verified) } }, &seen))
+        (card("What was seen", &html! { @if cause.is_some() { (Trust::Verified) } }, &cause_facts))
     }
 }

@@ -21,12 +21,14 @@ pub(crate) struct ReviewQuery {
     page: usize,
 }
 
+/// Serves the list of what waits for a signature, split by whether this operator can add one.
 pub(crate) async fn show(context: Context, query: Result<Query<ReviewQuery>, QueryRejection>) -> Response {
     let build = async {
         let query = parameters(query)?;
         let loaded = context.loaded()?;
         let (mut mine, mut others): (Vec<_>, Vec<_>) =
             all_items(loaded, context.operator()).into_iter().partition(|item| item.needs_me);
+        // Fetching what an item would change is costly, so skip the items of earlier pages.
         for items in [&mut mine, &mut others] {
             let first = first_row(items.len(), query.page);
             describe_changes(&context, loaded, &mut items[first..]).await;

@@ -83,10 +83,12 @@ pub(super) async fn timeline(
 ) -> Markup {
     let Ok(loaded) = context.loaded() else { return html! {} };
     let window = loaded.genesis.parameters.window.as_millis();
+    // The step between points is a whole number of windows.
     let step = (span.length().as_millis() / POINTS).div_ceil(window).max(1) * window;
     let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
     // Whole steps give the same points in every request.
     let period = UnixMillis::new(end.minus(span.length()).as_millis() / step * step)..end;
+
     let subject = match row {
         Some(row) => ("target", row.target.to_string()),
         None => ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
@@ -100,6 +102,8 @@ pub(super) async fn timeline(
         panels
     };
     let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, MAX_ITEMS_PER_PAGE - 1));
+
+    // Show only the first error, and still draw what was fetched.
     let failure = panels
         .iter()
         .find_map(|panel| panel.as_ref().err())
@@ -110,6 +114,7 @@ pub(super) async fn timeline(
     let start = fit_start(&panels, entries.first().map(|entry| entry.time_ms), &period, step);
     let has_more = history.as_ref().is_ok_and(|history| history.has_more);
     if let Some(row) = row {
+        // Only a complete history shows which state the target had at the start of the period.
         let is_known_from_start = history.as_ref().is_ok_and(History::is_complete);
         let caption = html! { "State of " (named_link("target", row.target.as_str())) span.muted { " as its agent reported it" } };
         panels.push(Panel {
@@ -117,6 +122,7 @@ pub(super) async fn timeline(
             plot: Plot::States(states(&entries, row, is_known_from_start.then_some(start), end)),
         });
     }
+    // Findings are marked only for the policies of this page.
     let is_shown = |entry: &&&HistoryEntry| {
         entry.kind != HistoryKind::Finding
             || policies.iter().any(|policy| entry.policies.contains(&policy.name))
@@ -142,9 +148,12 @@ fn fit_start(
         Plot::States(_) => None,
     };
     let start = panels.iter().filter_map(first_point).chain(first_event).min().unwrap_or(period.start);
+    // Show at least 12 steps, however recent the first point is.
     start.min(period.end.minus(Millis::new(12 * step)))
 }
 
+/// Fetches a policy's readings and thresholds for `period`, and returns the panel of those on which replicas
+/// agree.
 async fn reading_panel(
     context: &Context,
     policy: &Policy,
@@ -160,68 +169,77 @@ async fn reading_panel(
     };
     let answers = context.responding().replicas.ask_all(ask, |page| page.points.is_empty()).await?;
     let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
-    let least = answers.needed.min(answers.by_url.len());
-    let (points, shared_by) = agreed_points(&pages, least);
-    let thresholds = agreed_thresholds(&pages, least, period.end);
+    // With fewer than f + 1 answers, draw what all of them share. The caption then marks it as a claim.
+    let min_replicas = answers.needed.min(answers.by_url.len());
+    let (points, shared_by) = agreed_points(&pages, min_replicas);
+    let thresholds = agreed_thresholds(&pages, min_replicas, period.end);
     let trust: Trust = context.trust(shared_by);
+    // A missing bound means that the range is open on that side.
     let point = |reading: &ReadingPoint| Point {
         at: reading.at_ms,
         low: reading.low.unwrap_or(f64::NEG_INFINITY),
         median: reading.median,
         high: reading.high.unwrap_or(f64::INFINITY),
     };
-    let threshold = |period: Range<UnixMillis>, limits: &ThresholdPeriod| {
-        Some(Threshold { period, starts_at: limits.starts_at?, ends_at: limits.ends_at? })
+    let threshold = |period: Range<UnixMillis>, condition: &ThresholdPeriod| {
+        Some(Threshold { period, starts_at: condition.starts_at?, ends_at: condition.ends_at? })
     };
     let indicator = PolicyThresholds::from_policy(policy).indicator;
-    let has_changed = thresholds.iter().any(|(_, limits)| limits.indicator != indicator);
+    let has_changed = thresholds.iter().any(|(_, condition)| condition.indicator != indicator);
     let caption = html! {
         (named_link("policy", &policy.name)) span.muted { " " (indicator) @if has_changed { " (it read something else earlier in this period)" } }
         @if !points.is_empty() { " " (trust) }
     };
     let plot = Plot::Readings(
         points.into_iter().map(point).collect(),
-        thresholds.into_iter().filter_map(|(period, limits)| threshold(period, limits)).collect(),
+        thresholds.into_iter().filter_map(|(period, condition)| threshold(period, condition)).collect(),
     );
     Ok(Panel { caption, plot })
 }
 
-/// Returns the points that at least `least` replicas have, and the number that share the least shared one.
-fn agreed_points<'a>(pages: &[&'a ReadingsPage], least: usize) -> (Vec<&'a ReadingPoint>, usize) {
+/// Returns the points that at least `min_replicas` replicas have, and the lowest number of replicas behind
+/// any of them.
+fn agreed_points<'a>(pages: &[&'a ReadingsPage], min_replicas: usize) -> (Vec<&'a ReadingPoint>, usize) {
     let mut by_time = BTreeMap::<_, Vec<&ReadingPoint>>::new();
     for page in pages {
+        // The map keeps one point for each time, so that no replica counts twice.
         for (at, point) in BTreeMap::from_iter(page.points.iter().map(|point| (point.at_ms, point))) {
             by_time.entry(at).or_default().push(point);
         }
     }
     let chosen = by_time.values().filter_map(|versions| most_frequent(versions, |version| *version));
     let (points, counts): (Vec<_>, Vec<_>) =
-        chosen.filter(|(_, count)| *count >= least).map(|(point, count)| (*point, count)).unzip();
+        chosen.filter(|(_, count)| *count >= min_replicas).map(|(point, count)| (*point, count)).unzip();
     (points, counts.into_iter().min().unwrap_or(0))
 }
 
-/// Returns the conditions that at least `least` replicas have for each time. The ends of their own periods differ,
-/// because each replica starts recording at another time.
+/// Returns the conditions that at least `min_replicas` replicas have for each time. The ends of their own
+/// periods differ, because each replica starts recording at another time.
 fn agreed_thresholds<'a>(
     pages: &[&'a ReadingsPage],
-    least: usize,
+    min_replicas: usize,
     end: UnixMillis,
 ) -> Vec<(Range<UnixMillis>, &'a ThresholdPeriod)> {
     let periods = |page: &&'a ReadingsPage| page.thresholds.iter().take(MAX_THRESHOLDS);
-    let content = |limits: &'a ThresholdPeriod| (&limits.indicator, limits.starts_at, limits.ends_at);
-    let times =
-        pages.iter().flat_map(periods).flat_map(|limits| [limits.since_ms, limits.until_ms.unwrap_or(end)]);
+    let content =
+        |condition: &'a ThresholdPeriod| (&condition.indicator, condition.starts_at, condition.ends_at);
+    let times = pages
+        .iter()
+        .flat_map(periods)
+        .flat_map(|condition| [condition.since_ms, condition.until_ms.unwrap_or(end)]);
     let mut agreed: Vec<(Range<UnixMillis>, &ThresholdPeriod)> = Vec::new();
     // No replica's condition changes between two consecutive boundaries.
     let boundaries = Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end))));
     for &[from, until] in boundaries.array_windows() {
-        let covers =
-            |limits: &&ThresholdPeriod| (limits.since_ms..limits.until_ms.unwrap_or(end)).contains(&from);
+        let covers = |condition: &&ThresholdPeriod| {
+            (condition.since_ms..condition.until_ms.unwrap_or(end)).contains(&from)
+        };
         let versions = Vec::from_iter(pages.iter().filter_map(|page| periods(page).find(covers)));
         let Some((chosen, count)) = most_frequent(&versions, |version| content(version)) else { continue };
-        if count < least {
+        if count < min_replicas {
             continue;
         }
+        // Merge adjacent periods with the same condition.
         match agreed.last_mut() {
             Some((period, last)) if period.end == from && content(last) == content(chosen) => {
                 period.end = until;
@@ -232,14 +250,16 @@ fn agreed_thresholds<'a>(
     agreed
 }
 
-/// Returns the states that an agent reported. The time before the first report is drawn only from `known_from`.
+/// Returns the states that an agent reported, each with the time from which it applies. The state before the
+/// first change is included only if `known_from` gives its start.
 fn states(
     entries: &[&HistoryEntry],
     row: &TargetStatus,
     known_from: Option<UnixMillis>,
     end: UnixMillis,
 ) -> Vec<(UnixMillis, DesiredState)> {
-    // An entry without states is from an earlier release, so nothing is known about the time before it.
+    // Entries from earlier releases have no states. Unless it is a refusal, such an entry may be a change, so
+    // the state before it is unknown.
     let may_change = |entry: &&&HistoryEntry| {
         matches!(entry.kind, HistoryKind::Receipt | HistoryKind::ManualChange)
             && (entry.states.is_some() || entry.outcome.as_deref() != Some("refused"))
@@ -260,6 +280,7 @@ fn states(
             states.push((entry.time_ms, after));
         }
     }
+    // Without any change, at least the current state is known.
     if changes.is_empty()
         && let Some(state) = row.state
     {
@@ -268,6 +289,7 @@ fn states(
     states
 }
 
+/// Returns the chart's mark for a history entry, if its kind of event is marked.
 fn mark(entry: &HistoryEntry) -> Option<Mark> {
     let kind = match (entry.kind, entry.outcome.as_deref()) {
         (HistoryKind::Finding, Some("started")) => MarkKind::Finding,
