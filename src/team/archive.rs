@@ -11,7 +11,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use crate::directory::create_private;
+use crate::directory::{NOT_EXECUTABLE, create_private};
 use quorate_types::UnixMillis;
 
 const MANIFEST: &str = "manifest.json";
@@ -26,7 +26,8 @@ struct Manifest {
     sha256: BTreeMap<PathBuf, String>,
 }
 
-/// Returns the files below a directory in order, with paths that are relative to it. `is_wanted` selects its entries.
+/// Returns the files below a directory, sorted and relative to it. `is_wanted` selects among its direct
+/// entries, and a selected subdirectory is included whole.
 pub(crate) fn list_files(directory: &Path, is_wanted: &dyn Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -45,7 +46,7 @@ pub(crate) fn list_files(directory: &Path, is_wanted: &dyn Fn(&str) -> bool) -> 
     Ok(files)
 }
 
-/// Writes all files below `directory` as an archive.
+/// Writes all files below `directory` as an archive, followed by the manifest with their checksums.
 pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, output: &mut dyn Write) -> io::Result<()> {
     let names = list_files(directory, &|_| true)?;
     let mut manifest = Manifest { format: FORMAT, at_ms, sha256: BTreeMap::new() };
@@ -56,7 +57,7 @@ pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, output: &mut dyn Write) 
         manifest.sha256.insert(name, copy_with_checksum(File::open(path)?, &mut io::sink())?);
     }
     let path = directory.join(MANIFEST);
-    serde_json::to_writer(create_private(&path, 0)?, &manifest)?;
+    serde_json::to_writer(create_private(&path, NOT_EXECUTABLE)?, &manifest)?;
     tar.append_path_with_name(path, MANIFEST)?;
     tar.finish()
 }
@@ -64,20 +65,22 @@ pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, output: &mut dyn Write) 
 /// Verifies an archive, and unpacks it if there is a `directory`. Returns the time of the backup.
 pub(crate) fn unpack(archive: &mut dyn Read, directory: Option<&Path>) -> io::Result<UnixMillis> {
     let invalid = |cause: &str| io::Error::new(io::ErrorKind::InvalidData, cause);
-    let mut found = BTreeMap::new();
+    let mut checksums = BTreeMap::new();
     for entry in tar::Archive::new(archive).entries()? {
         // The library would quote the bytes that it cannot read.
         let entry = entry.map_err(|_| invalid("it is not a whole tar file"))?;
         let name = entry.path()?.into_owned();
+        // An absolute path, `..` or a link could write outside the directory.
         if !name.components().all(|part| matches!(part, Component::Normal(_)))
             || !entry.header().entry_type().is_file()
         {
             return Err(invalid("it has an entry that no backup has"));
         }
+        // The manifest is the last entry.
         if name == Path::new(MANIFEST) {
             let manifest: Manifest = serde_json::from_reader(entry.take(MAX_MANIFEST_BYTES))?;
             return match manifest {
-                Manifest { format: FORMAT, at_ms, sha256 } if sha256 == found => Ok(at_ms),
+                Manifest { format: FORMAT, at_ms, sha256 } if sha256 == checksums => Ok(at_ms),
                 Manifest { format: FORMAT, .. } => Err(invalid("its files do not match their checksums")),
                 Manifest { .. } => Err(invalid("a newer release has written it")),
             };
@@ -86,11 +89,12 @@ pub(crate) fn unpack(archive: &mut dyn Read, directory: Option<&Path>) -> io::Re
             Some(directory) => Box::new(create_private(&directory.join(&name), entry.header().mode()?)?),
             None => Box::new(io::sink()),
         };
-        found.insert(name, copy_with_checksum(entry, &mut output)?);
+        checksums.insert(name, copy_with_checksum(entry, &mut output)?);
     }
     Err(invalid("it ends before its list of checksums"))
 }
 
+/// Copies `input` to `output`, and returns its SHA-256 checksum in hex.
 fn copy_with_checksum(input: impl Read, output: &mut dyn Write) -> io::Result<String> {
     let mut reader = BufReader::with_capacity(1 << 20, input);
     let mut hash = Sha256::new();

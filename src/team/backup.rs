@@ -46,6 +46,12 @@ const STATE_FILES: [&str; 8] = [
 /// A copy is unusable if the replica deletes a segment or ends its epoch just then.
 const MAX_COPY_RETRIES: u32 = 5;
 
+/// What is known about an archive once it is written. [`Backup`] explains the fields.
+struct WrittenArchive {
+    is_verified: bool,
+    is_private: bool,
+}
+
 #[derive(Debug)]
 pub struct Backup {
     pub at: UnixMillis,
@@ -69,6 +75,7 @@ pub async fn back_up(
 ) -> Result<Backup, TeamError> {
     let team = match &flags.config {
         None => Some(TeamDirectory::find(directory)?),
+        // A replica's file inside a team's directory selects the whole team.
         Some(file) if file.ends_with(REPLICA_CONFIG) => {
             TeamDirectory::find(Some(&Path::new(".").join(file).with_file_name("")))
                 .ok()
@@ -87,6 +94,7 @@ pub async fn back_up(
     if !config.data_dir.exists() {
         return Err(TeamError::NoState);
     }
+
     // /tmp is often in memory. A container may have no writable directory but the replica's.
     let temporary =
         env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or_else(|| "/var/tmp".into());
@@ -94,6 +102,8 @@ pub async fn back_up(
     let copy = &staging.directory;
     let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
     copy_identity(&config, &config_file, copy)?;
+
+    // A copy is unusable if the running replica deletes a segment or ends its epoch meanwhile.
     let mut retries = 0;
     let (time, replicas) = loop {
         let time = wall_clock();
@@ -104,27 +114,31 @@ pub async fn back_up(
         }
     };
     if let Some(team) = &team {
+        // The database is already dumped, and the other files only describe the running system.
         let is_wanted = |name: &str| {
             ![POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK, LOST_AND_FOUND].contains(&name)
                 && !copy.join(name).exists()
         };
         copy_files(team.path(), &is_wanted, copy.path()).map_err(at(team.path()))?;
     }
-    let original = std::path::absolute(&config_file).map_err(at(&config_file))?.with_file_name("");
-    let outside = list_outside_files(&original, copy);
+
+    let config_directory = std::path::absolute(&config_file).map_err(at(&config_file))?.with_file_name("");
+    let outside = list_outside_files(&config_directory, copy);
     let has_owner_key = copy.join(OWNER_KEY).exists();
-    let (is_verified, is_private) = match archive {
+    let WrittenArchive { is_verified, is_private } = match archive {
         Some(archive) => write_archive(copy.path(), time, archive)?,
         None => {
             let mut output = io::stdout().lock();
             let written = pack(copy.path(), time, &mut output).and_then(|()| output.flush());
             written.map_err(|source| TeamError::NotWritten { path: "standard output".into(), source })?;
-            (true, true)
+            // The receiver of the stream is responsible for it, so there is nothing to warn about.
+            WrittenArchive { is_verified: true, is_private: true }
         }
     };
     Ok(Backup { at: time, has_database, replicas, has_owner_key, outside, is_verified, is_private })
 }
 
+/// Checks that the archive is a new file, in an existing directory outside the team's.
 fn check_destination(archive: &Path, team: Option<&TeamDirectory>) -> Result<(), TeamError> {
     if archive.exists() {
         return Err(TeamError::Exists(archive.to_owned()));
@@ -138,11 +152,12 @@ fn check_destination(archive: &Path, team: Option<&TeamDirectory>) -> Result<(),
     fs::metadata(&parent).map(drop).map_err(at(&parent))
 }
 
-/// Writes one new file, and reads it back. Returns whether that was possible, and whether the file is private.
-fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool, bool), TeamError> {
+/// Packs `copy` into a new file, and verifies it by reading it back. Deletes the file after an error.
+fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<WrittenArchive, TeamError> {
     let file = File::options().write(true).create_new(true).mode(0o600).open(archive).map_err(at(archive))?;
     let write = || {
         write_compressed(&file, archive, |output| pack(copy, time, output))?;
+        // Some file systems cannot flush a file.
         if let Err(error) = file.sync_all()
             && !matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput)
         {
@@ -159,12 +174,13 @@ fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool,
                 if read_decompressed(written, |input| unpack(input, None))?.has_complaint {
                     return Err(io::Error::other("the compressed file is damaged"));
                 }
-                Ok((true, is_private))
+                Ok(WrittenArchive { is_verified: true, is_private })
             }
+            // The destination is write-only, so the archive stays unverified.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>
             {
-                Ok((false, is_private))
+                Ok(WrittenArchive { is_verified: false, is_private })
             }
             Err(error) => Err(error),
         }
@@ -174,7 +190,7 @@ fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool,
 }
 
 /// Returns the existing files that a value in the copy's configuration names, and that a restore would not bring back.
-fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
+fn list_outside_files(config_directory: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
     let tables =
         [REPLICA_CONFIG, AGENT_CONFIG, WATCH_CONFIG, REQUESTS].map(|name| read_table(&copy.join(name)));
     let mut values: Vec<Value> = tables.into_iter().flatten().map(Value::Table).collect();
@@ -183,10 +199,11 @@ fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
         match value {
             Value::Table(table) => values.extend(table.into_iter().map(|(_, value)| value)),
             Value::Array(array) => values.extend(array),
+            // Any string may be a path. It counts as one if such a file exists.
             Value::String(text) => {
-                let path = original.join(&text);
+                let path = config_directory.join(&text);
                 let is_copied = !text.contains("../")
-                    && path.strip_prefix(original).is_ok_and(|name| copy.path().join(name).exists());
+                    && path.strip_prefix(config_directory).is_ok_and(|name| copy.path().join(name).exists());
                 if path.is_file() && !is_copied {
                     outside.push(path);
                 }
@@ -197,7 +214,7 @@ fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
     outside
 }
 
-/// Returns whether the replica has a database.
+/// Dumps the replica's database to `dump`, and returns whether it has one.
 async fn dump_database(
     config: &ReplicaConfig,
     team: Option<&TeamDirectory>,
@@ -207,6 +224,8 @@ async fn dump_database(
         (Some(url), _) => database::dump(url.reveal(), dump).await?,
         (None, None) => return Ok(false),
         (None, Some(team)) => {
+            // The team has a private Postgres. If the lock is free, `quorate up` is not running it, so start
+            // it for the dump.
             if let Some(_lock) = team.try_lock()? {
                 let (server, url) = database::start_private(team).await?;
                 database::dump(&url, dump).await?;
@@ -223,8 +242,8 @@ async fn dump_database(
 /// Copies the replica's key and configuration, wherever they are, to their places in a team's directory.
 fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirectory) -> Result<(), TeamError> {
     let text = text_file::read(config_file).map_err(at(config_file))?;
-    let mut keys: Table = ConfigText { file: &config_file.display().to_string(), text: &text }.parse()?;
-    keys.extend(toml! { data_dir = REPLICA_DATA });
+    let mut settings: Table = ConfigText { file: &config_file.display().to_string(), text: &text }.parse()?;
+    settings.extend(toml! { data_dir = REPLICA_DATA });
     for (key, name, file) in [
         ("key_file", "replica.key", Some(&config.key_file)),
         ("root_file", "root.json", Some(&config.root_file)),
@@ -233,14 +252,15 @@ fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirector
     ] {
         let Some(file) = file else { continue };
         copy.write(name, fs::read(file).map_err(at(file))?)?;
-        keys.insert(key.to_owned(), name.into());
+        settings.insert(key.to_owned(), name.into());
     }
+    // The URL may contain a password, so it gets a file of its own.
     if let Some(url) = &config.database {
         copy.write(DATABASE_URL, url.reveal())?;
-        keys.remove("database_url");
-        keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
+        settings.remove("database_url");
+        settings.insert("database_url_file".to_owned(), DATABASE_URL.into());
     }
-    copy.write(REPLICA_CONFIG, keys.to_string())
+    copy.write(REPLICA_CONFIG, settings.to_string())
 }
 
 /// Copies the journals and the files beside them, and checks that the copy opens. Returns the size of the committee.
@@ -249,23 +269,27 @@ fn copy_state(config: &ReplicaConfig, copy: &TeamDirectory) -> Result<usize, Tea
     let copied = copy.join(REPLICA_DATA);
     // It exists only after a failed attempt.
     drop(fs::remove_dir_all(&copied));
-    let is_shared = config.key_file.file_name().is_some_and(|name| data_dir.join(name).exists());
+    // If the key is in the data directory, any unknown file there may be a secret, so only known ones are
+    // copied.
+    let may_hold_secrets = config.key_file.file_name().is_some_and(|name| data_dir.join(name).exists());
     let is_wanted = |name: &str| {
         let is_known =
             STATE_FILES.contains(&name) || name.starts_with("journal") || name.starts_with("ended-");
-        is_known || (!is_shared && !name.contains('.') && data_dir.join(name).is_file())
+        is_known || (!may_hold_secrets && !name.contains('.') && data_dir.join(name).is_file())
     };
     copy_files(data_dir, &is_wanted, &copied).map_err(at(data_dir))?;
-    let mut member = read_membership(copy)?;
-    if !member.has_recoverable_state()? {
+    let mut membership = read_membership(copy)?;
+    if !membership.has_recoverable_state()? {
         return Err(TeamError::NoState);
     }
-    Ok(member.root.committee().size().replicas())
+    Ok(membership.root.committee().size().replicas())
 }
 
-/// Reads the replica of a copy, whose configuration may name further files that are not there.
+/// Reads the key, roots and state of the replica in a copy. It ignores the copy's configuration, which may
+/// name files that are not there.
 pub(crate) fn read_membership(copy: &TeamDirectory) -> Result<Membership, TeamError> {
     let file = |name| Some(copy.join(name));
+    // The addresses are required, but nothing listens or connects.
     let unused = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     let flags = ReplicaFlags {
         data_dir: file(REPLICA_DATA),
@@ -280,6 +304,7 @@ pub(crate) fn read_membership(copy: &TeamDirectory) -> Result<Membership, TeamEr
     Ok(Membership::read(&ReplicaConfig::resolve(flags)?)?)
 }
 
+/// Copies the selected entries of `from` to private files below `to`.
 fn copy_files(from: &Path, is_wanted: &dyn Fn(&str) -> bool, to: &Path) -> io::Result<()> {
     let names: Vec<PathBuf> = list_files(from, is_wanted)?;
     for name in names {
@@ -288,7 +313,7 @@ fn copy_files(from: &Path, is_wanted: &dyn Fn(&str) -> bool, to: &Path) -> io::R
                 let mut copy = create_private(&to.join(name), file.metadata()?.mode())?;
                 io::copy(&mut file, &mut copy)?;
             }
-            // It was a temporary file or an old segment.
+            // The running replica has deleted a temporary file or an old segment since it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }

@@ -51,6 +51,7 @@ pub(crate) fn write_compressed(
     let Some(format) = FORMATS.iter().find(has_extension) else { return write_all(&mut &*file) };
     let mut child = format.start("-c", file.try_clone()?.into())?;
     let written = child.stdin.take().map_or(Ok(()), |mut input| write_all(&mut input));
+    // If the compressor failed, that is also the cause of any write error.
     match child.wait()? {
         status if status.success() => written,
         status => Err(io::Error::other(format!("{} has failed ({status})", format.program))),
@@ -82,6 +83,7 @@ pub(crate) fn read_decompressed<T>(
         // A failure here cuts the contents short, which `read` notices.
         scope.spawn(move || io::copy(&mut input, &mut to_child));
         let mut contents = BufReader::new(from_child);
+        // Drain the rest, so that the decompressor reaches the end and checks the whole file.
         read(&mut contents).inspect(|_| drop(io::copy(&mut contents, &mut io::sink())))
     });
     let status = child.wait()?;

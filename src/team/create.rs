@@ -108,10 +108,14 @@ fn lacks_workers(error: &TeamError, settings: &TeamSettings) -> bool {
     if let TeamError::Engine(ListingError::Engine(error)) = error {
         return matches!(error, ListError::UnknownNamespace(_)) || error.is_forbidden_workload_list();
     }
+    // Temporal's workers need not run in Kubernetes, so a missing cluster is an error only if the user named
+    // one.
     let names_cluster = settings.engine.kubeconfig.is_some() || settings.engine.kube_context.is_some();
     matches!(error, TeamError::Kubeconfig(_)) && settings.starter == Starter::Temporal && !names_cluster
 }
 
+/// Writes all of a team's files to a staging directory, checks the engine's login, and then moves them to
+/// `destination`.
 async fn write_directory(
     destination: &TeamDirectory,
     settings: &TeamSettings,
@@ -121,6 +125,7 @@ async fn write_directory(
     let directory = &staging.directory;
     let genesis = write_cluster(directory, settings, policies)?;
     write_replica(directory, settings).await?;
+    // Temporal's agent would only scale Deployments, so without those policies it needs no engine.
     if policies == Policies::None && settings.starter == Starter::Temporal {
         write_agent_file(directory, None)?;
     } else {
@@ -129,37 +134,42 @@ async fn write_directory(
     let genesis = list_members(directory, &genesis).await?;
     match &settings.watcher {
         Some(setup) => write_watcher(directory, settings, setup)?,
+        // Without a watcher, the starter depends on the engine's own metrics, which old versions lack.
         None => check_version(directory).await?,
     }
     staging.publish()?;
     Ok(genesis)
 }
 
+/// Generates the keys, signs the first root, and writes it with the policy file, the genesis and the
+/// operator's profile.
 fn write_cluster(
     directory: &TeamDirectory,
     settings: &TeamSettings,
     policies: Policies,
 ) -> Result<Genesis, TeamError> {
-    let [peer, api, _] = settings.ports.map(|port| format!("{}:{port}", settings.host));
+    let [peer_address, api_address, _] = settings.ports.map(|port| format!("{}:{port}", settings.host));
     let new_key = |name| generate_secret_key(&directory.join(name));
     let owner = new_key(OWNER_KEY)?;
     let replica = new_key("replica.key")?;
     let agent = new_key("agent.key")?;
+
     let mut draft = Draft::new(wall_clock().plus(ROOT_LIFETIME));
     draft.add_key(PARTY, KeyRole::Owner, "", &owner)?;
     draft.add_key(PARTY, KeyRole::Operator, "operator", &new_key("operator.key")?)?;
     let member = DraftMember {
         party: PARTY,
         role: KeyRole::Replica,
-        name: &peer,
+        name: &peer_address,
         key: replica.public(),
-        api: Some(&api),
+        api: Some(&api_address),
         scope: OperatorScope::UNLIMITED,
     };
     draft.add_member::<TeamError>(member, |message| Ok(replica.sign(message)))?;
-    let watched = settings.watcher.as_ref().map(|setup| setup.engine.as_str());
+
+    let watched_engine = settings.watcher.as_ref().map(|setup| setup.engine.as_str());
     let starter = match policies {
-        Policies::Starter => settings.starter.policies_for(watched),
+        Policies::Starter => settings.starter.policies_for(watched_engine),
         Policies::None => NO_POLICIES.to_owned(),
     };
     let text = complete_policy_text(&starter, PARTY, agent.public());
@@ -171,6 +181,7 @@ fn write_cluster(
     )?;
     let genesis = draft.parse_genesis()?;
     let root = String::from_utf8_lossy(&draft.build_first_root()?.sign(None, &owner)?.to_json()).into_owned();
+
     directory.write("policy.toml", text)?;
     directory.write("genesis.toml", policy_text(&genesis))?;
     directory.write("root.json", &root)?;
@@ -180,38 +191,41 @@ fn write_cluster(
     Ok(genesis)
 }
 
+/// Writes the replica's configuration, with copies of the secrets that it names.
 async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
-    let [peer, _, http] = settings.ports;
-    let http = format!("127.0.0.1:{http}");
-    let mut keys = toml! {
+    let [peer_port, _, http_port] = settings.ports;
+    let http = format!("127.0.0.1:{http_port}");
+    let mut config = toml! {
         data_dir = REPLICA_DATA
         key_file = "replica.key"
         root_file = "root.json"
         genesis_file = "genesis.toml"
         http = http
     };
-    keys.extend(peer_keys(&format!("{}:{peer}", settings.host), peer));
+    config.extend(peer_keys(&format!("{}:{peer_port}", settings.host), peer_port));
     if let Some(links) = page_links(settings) {
-        keys.insert("page_links".to_owned(), links);
+        config.insert("page_links".to_owned(), links);
     }
+    // An existing watcher's destinations move to the replica's file, which the watcher also reads.
     if let Some(file) = settings.watcher.as_ref().and_then(|setup| setup.file.as_deref()) {
-        keys.extend(copy_delivery(directory, file)?);
+        config.extend(copy_delivery(directory, file)?);
     }
     if let Some(file) = &settings.webhook_url_file {
         directory.write(WEBHOOK_URL, SecretSource::File(file.clone()).read()?.expose())?;
-        keys.insert("webhook_url_file".to_owned(), WEBHOOK_URL.into());
+        config.insert("webhook_url_file".to_owned(), WEBHOOK_URL.into());
     }
     if let Some(file) = &settings.database_url_file {
         let url = SecretSource::File(file.clone()).read()?;
         database::require_unused(url.expose()).await?;
         directory.write(DATABASE_URL, url.expose())?;
-        keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
+        config.insert("database_url_file".to_owned(), DATABASE_URL.into());
     }
     directory
-        .write(REPLICA_CONFIG, format!("# `quorate config example --replica` explains every key.\n{keys}"))
+        .write(REPLICA_CONFIG, format!("# `quorate config example --replica` explains every key.\n{config}"))
 }
 
-/// Returns the links from pages into the engine's web interface, which is served beside its API.
+/// Returns the links that notifications get to the engine's web interface, as pairs of a target pattern and a
+/// URL.
 fn page_links(settings: &TeamSettings) -> Option<toml::Value> {
     let url = settings.engine.url.as_deref()?.trim_end_matches('/');
     let links = match settings.starter {
@@ -242,6 +256,7 @@ pub(crate) fn peer_keys(address: &str, port: u16) -> Table {
     }
 }
 
+/// Writes the agent's configuration, with the engine's login and the targets of its starter.
 fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
     let access = &settings.engine;
     let url = access.url.as_deref().unwrap_or_default();
@@ -276,6 +291,7 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
                 target = [{ id = "dagster/pool/{pool}", http_file = REQUESTS }]
             }
         }
+        // Temporal's workers are scaled as Kubernetes Deployments.
         Starter::Temporal | Starter::Kubernetes => {
             let cluster = pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?;
             toml! {
@@ -287,7 +303,7 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
                 }]
             }
         }
-        // Its starter has no targets, so it needs no access to Kubernetes.
+        // Argo's starter has no targets, so the agent gets an engine only if the user named a cluster.
         Starter::Argo if access.kubeconfig.is_none() && access.kube_context.is_none() => {
             return write_agent_file(directory, None);
         }
@@ -303,7 +319,7 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
             }
         }
     };
-    // Temporal's URL is only for the watcher, and so are the files that go with it.
+    // The CA and headers belong to the URL. With Temporal, only the watcher connects to that URL.
     if settings.starter.has_remedies() || access.url.is_none() {
         engine.extend(copy_connection_files(directory, access)?);
     }
@@ -329,6 +345,7 @@ pub(crate) fn copy_connection_files(
     Ok(keys)
 }
 
+/// Writes the agent's configuration file, with at most one `[[engine]]` table.
 fn write_agent_file(directory: &TeamDirectory, engine: Option<Table>) -> Result<(), TeamError> {
     let mut keys = toml! {
         root_file = "root.json"

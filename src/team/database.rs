@@ -17,7 +17,7 @@ use url::Url;
 
 use crate::{
     TeamDirectory, TeamError,
-    directory::{POSTGRES, create_private},
+    directory::{NOT_EXECUTABLE, POSTGRES, create_private},
     error::at,
 };
 use quorate_dev::postgres::{PrivatePostgres, program_path, program_paths};
@@ -48,7 +48,7 @@ pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
 }
 
 pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
-    let output = create_private(file, 0).map_err(at(file))?;
+    let output = create_private(file, NOT_EXECUTABLE).map_err(at(file))?;
     let program = program_path("pg_dump");
     let status = connect(&program, url).arg("--format=custom").stdout(output).status().await;
     require_success("pg_dump", status.map_err(at(&program))?)
@@ -57,17 +57,21 @@ pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
 /// Loads the replica's schema completely or not at all. Its role may be unable to create the dump's other objects, such
 /// as an administrator's extensions.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
-    let (restorer, contents) = list_contents(file).await?;
+    let (pg_restore, contents) = list_contents(file).await?;
     // The replica had not created its tables yet.
     let Some(schema) = contents.lines().find_map(parse_replica_schema) else { return Ok(()) };
+
+    // With `--schema`, pg_restore does not create the schema itself.
     let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
     let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
-    let create: Option<String> =
+    let create_schema: Option<String> =
         sqlx::query_scalar(query).bind(&schema).fetch_optional(&mut connection).await?;
-    if let Some(create) = create {
-        sqlx::query(AssertSqlSafe(create)).execute(&mut connection).await?;
+    if let Some(create_schema) = create_schema {
+        sqlx::query(AssertSqlSafe(create_schema)).execute(&mut connection).await?;
     }
-    let mut script = Command::new(&restorer)
+
+    // pg_restore writes a script for psql, so that `copy_script` can remove what an older server refuses.
+    let mut script = Command::new(&pg_restore)
         .args([
             "--single-transaction",
             "--no-owner",
@@ -81,8 +85,8 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(at(&restorer))?;
-    let psql = restorer.with_file_name("psql");
+        .map_err(at(&pg_restore))?;
+    let psql = pg_restore.with_file_name("psql");
     let mut session = connect(&psql, url)
         .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1"])
         .stdin(Stdio::piped())
@@ -92,7 +96,7 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let (from, to) = script.stdout.take().zip(session.stdin.take()).expect("both are piped");
     let copied = copy_script(from, to).await;
     require_success("psql", session.wait().await.map_err(at(&psql))?)?;
-    require_success("pg_restore", script.wait().await.map_err(at(&restorer))?)?;
+    require_success("pg_restore", script.wait().await.map_err(at(&pg_restore))?)?;
     copied.map_err(at(file))
 }
 
@@ -107,6 +111,7 @@ fn parse_replica_schema(line: &str) -> Option<String> {
 async fn copy_script(from: ChildStdout, mut to: ChildStdin) -> io::Result<()> {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
+    // The settings come before the first CREATE, so the rest is copied unchanged.
     while !line.starts_with(b"CREATE ") {
         line.clear();
         if from.read_until(b'\n', &mut line).await? == 0 {

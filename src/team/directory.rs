@@ -39,6 +39,9 @@ pub(crate) const LOCK: &str = "up.lock";
 pub(crate) const POSTGRES_URL: &str = "postgres.url";
 pub(crate) const CONSOLE_URL: &str = "console.url";
 
+/// The `mode` for [`create_private`] of a file that is not executable.
+pub(crate) const NOT_EXECUTABLE: u32 = 0;
+
 #[derive(Clone, Debug)]
 pub struct TeamDirectory(PathBuf);
 
@@ -70,6 +73,8 @@ impl TeamDirectory {
         env::var_os(DIRECTORY_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
+    /// Returns the system's directory for root and for the user who owns its parent (the Debian package's),
+    /// and otherwise one in the user's data directory.
     fn default_path() -> PathBuf {
         let system = PathBuf::from(SYSTEM_DIRECTORY);
         let user = rustix::process::geteuid();
@@ -128,6 +133,7 @@ impl TeamDirectory {
     pub fn is_down(&self) -> bool {
         let keys = read_table(&self.join(REPLICA_CONFIG)).unwrap_or_default();
         let Some(address) = keys.get("http").and_then(|address| address.as_str()?.parse().ok()) else {
+            // Without an address, nothing shows that the replica is down.
             return false;
         };
         TcpStream::connect_timeout(&address, Duration::from_millis(200))
@@ -161,23 +167,26 @@ pub(crate) struct Staging {
 }
 
 impl Staging {
-    /// Fails unless `destination` is missing or an empty directory.
+    /// Creates the directory in which `destination` is prepared. Fails unless `destination` is missing or
+    /// empty.
     pub(crate) fn new(destination: &Path) -> Result<Self, TeamError> {
         let mut entries = fs::read_dir(destination).into_iter().flatten().flatten().map(|entry| entry.path());
-        let first = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
-        let is_empty = destination.is_dir() && first.is_none();
+        let first_entry = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
+        let is_empty = destination.is_dir() && first_entry.is_none();
         if destination.exists() && !is_empty {
-            // A command that was killed has left this.
-            let unfinished = first.filter(|path| path.extension().is_some_and(|kind| kind == "partial"));
+            // If a killed command has left its staging directory, name that in the error.
+            let unfinished =
+                first_entry.filter(|path| path.extension().is_some_and(|kind| kind == "partial"));
             return Err(TeamError::Exists(unfinished.unwrap_or_else(|| destination.to_owned())));
         }
+
         let name = format!("{}.partial", std::process::id());
         // An existing directory is kept, because it may be a mount point or a link, or have a read-only parent.
         let path = if is_empty { destination.join(name) } else { destination.with_added_extension(name) };
         fs::create_dir_all(path.with_file_name("")).map_err(at(destination))?;
         DirBuilder::new().mode(0o700).create(&path).map_err(at(destination))?;
-        // A private Postgres may run as another user, who must reach its own directory. Every other entry is private.
-        // Only its owner can change an existing directory, so a failure is ignored.
+        // A private Postgres may run as another user, who must be able to reach its own subdirectory. A
+        // failure is ignored, because only the owner can change an existing directory.
         let allow_search =
             |directory: &Path| drop(fs::set_permissions(directory, Permissions::from_mode(0o711)));
         allow_search(&path);
@@ -195,11 +204,12 @@ impl Staging {
         Ok(Self { directory: TeamDirectory(path.clone()), destination: path })
     }
 
-    /// Moves the directory to the destination.
+    /// Flushes the staged files to disk, and moves them to the destination.
     pub(crate) fn publish(&self) -> Result<(), TeamError> {
         let staged = self.directory.path();
         let publish = || -> io::Result<()> {
             rustix::fs::syncfs(File::open(staged)?)?;
+            // The destination existed, so the files were staged inside it and are moved one by one.
             if staged.starts_with(&self.destination) {
                 let mut names: Vec<_> =
                     fs::read_dir(staged)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;

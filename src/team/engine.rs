@@ -40,6 +40,7 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
                 DiscoveredState::Slots(slots) => DesiredState::Slots { slots },
                 DiscoveredState::Unfit(_) | DiscoveredState::Contested(_) => return None,
             };
+            // Keep only objects that belong to this pattern, are no targets yet, and fit the templates.
             pattern.member(name, state).ok().filter(|member| {
                 genesis.covering_pattern(&member.id) == Some(pattern)
                     && genesis.target(&member.id).is_none()
@@ -48,6 +49,7 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
         });
         targets.extend(members.take(pattern.max_members as usize));
     }
+    // If the members do not form a valid configuration, continue without them.
     Ok(genesis.with_targets(targets).unwrap_or_else(|_| genesis.clone()))
 }
 
@@ -85,7 +87,7 @@ pub async fn check_permissions<'a>(
     Ok(permissions)
 }
 
-/// Refuses an engine that is known to be too old for its starter policy.
+/// Refuses an Airflow that is too old for its starter policy. Other engines have no such check.
 pub(crate) async fn check_version(directory: &TeamDirectory) -> Result<(), TeamError> {
     for lister in listers(directory)? {
         if lister.engine() == EngineKind::Airflow {

@@ -38,11 +38,15 @@ enum Demand {
 }
 
 impl Demand {
+    /// Collects the selectors of the metrics that must be polled from `engine` for these policies and
+    /// targets.
     fn new(engine: EngineKind, genesis: &Genesis) -> Self {
-        let read = genesis.policies.iter().flat_map(Policy::selectors);
-        let seen = genesis.targets.iter().flat_map(|target| &target.seen);
-        let selectors =
-            Vec::from_iter(read.chain(seen).filter(|selector| engine.is_polled_for(selector)).cloned());
+        let of_policies = genesis.policies.iter().flat_map(Policy::selectors);
+        let of_targets = genesis.targets.iter().flat_map(|target| &target.seen);
+        let selectors = Vec::from_iter(
+            of_policies.chain(of_targets).filter(|selector| engine.is_polled_for(selector)).cloned(),
+        );
+        // A template without targets has no policies yet, but still keeps the polling on.
         let mut of_templates = genesis.templates().iter().flat_map(|template| template.policy.selectors());
         if selectors.is_empty() && !of_templates.any(|selector| engine.is_polled_for(selector)) {
             Self::Nothing
@@ -78,6 +82,7 @@ pub async fn poll_metrics(
     let lister = loop {
         match find_polled(directory) {
             Ok(Some(lister)) => break lister,
+            // The team's engine pushes its own metrics.
             Ok(None) => return std::future::pending().await,
             // The agent reports an error in its configuration.
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -92,6 +97,7 @@ pub async fn poll_metrics(
     );
 }
 
+/// Keeps `demand` up to date with the policies in force, and never returns.
 async fn follow_policies(access: &ClusterAccess, engine: EngineKind, demand: watch::Sender<Demand>) {
     let started = tokio::time::Instant::now();
     let mut replica = None;
@@ -99,6 +105,7 @@ async fn follow_policies(access: &ClusterAccess, engine: EngineKind, demand: wat
         let mut delay = POLL_INTERVAL;
         match fetch_genesis(access, &mut replica).await {
             Ok(genesis) => drop(demand.send_replace(Demand::new(engine, &genesis))),
+            // The replica is probably still starting.
             Err(_) if started.elapsed() < POLL_INTERVAL => delay = STARTUP_DELAY,
             Err(error) => {
                 tracing::warn!(target: LOG_TARGET, "cannot check which metrics the policies read: {}", error_chain(&error));
@@ -122,6 +129,8 @@ async fn fetch_genesis(
     Ok(genesis)
 }
 
+/// Polls the engine periodically while `demand` asks for it, and passes failures to the replica through
+/// `file`.
 async fn poll_on_demand(
     lister: &EngineLister,
     mut demand: watch::Receiver<Demand>,
@@ -130,7 +139,7 @@ async fn poll_on_demand(
     url: &str,
 ) {
     let mut poller = MetricsPoller::new(wall_clock());
-    // Without an answer in this time, polling starts anyway.
+    // Wait for the policies in force, but start polling anyway if the replica does not respond.
     drop(tokio::time::timeout(POLL_INTERVAL, demand.changed()).await);
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -140,7 +149,7 @@ async fn poll_on_demand(
         let failure = match current {
             Demand::Metrics(selectors) => poll_once(lister, &mut poller, &selectors, client, url).await,
             Demand::Nothing => {
-                // The runs that fail meanwhile must not arrive as one burst.
+                // Reset the poller, or the runs that fail meanwhile would later arrive as one burst.
                 poller = MetricsPoller::new(wall_clock());
                 None
             }
@@ -154,6 +163,7 @@ async fn poll_on_demand(
     }
 }
 
+/// Polls the engine and posts the samples. Returns what failed, or `None` if everything succeeded.
 async fn poll_once(
     lister: &EngineLister,
     poller: &mut MetricsPoller,
@@ -177,6 +187,7 @@ async fn poll_once(
     (!errors.is_empty()).then(|| PollFailure { at: wall_clock(), source: source.to_owned(), metrics, errors })
 }
 
+/// Posts samples to the replica, stamped with the current time.
 async fn post(
     source: &str,
     mut samples: Vec<Value>,

@@ -29,10 +29,13 @@ pub(crate) fn write_requests(
     } else if access.secret.is_some() {
         add_secret("login".to_owned(), SECRET);
         headers.insert("authorization".to_owned(), "Bearer {secret.login}".into());
+        // Dagster's cloud service expects the token in its own header.
         if settings.starter == Starter::Dagster {
             headers.insert("dagster-cloud-api-token".to_owned(), "{secret.login}".into());
         }
     }
+
+    // Any header's value may be a secret, so each gets a file of its own.
     if let Some(file) = &access.header_file {
         let text = text_file::read(file).map_err(at(file))?;
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
@@ -43,8 +46,11 @@ pub(crate) fn write_requests(
             headers.insert(name.trim_end().to_lowercase(), format!("{{secret.header{number}}}").into());
         }
     }
+
+    // Only the URL in `text` comes from the user, so a parse error names that flag.
     let mut requests: Table = ConfigText { file: "--url", text }.parse()?;
     if !secrets.is_empty() {
+        // Every table except `[state]` is a request.
         for (_, request) in requests.iter_mut().filter(|(name, _)| *name != "state") {
             if let Some(request) = request.as_table_mut() {
                 request.insert("headers".to_owned(), headers.clone().into());

@@ -60,6 +60,8 @@ pub struct RestoreOutcome {
     pub unloaded: Option<(PathBuf, TeamError)>,
 }
 
+/// Unpacks a backup of a cluster's only replica, moves it into a new recovery epoch, and loads its database.
+/// The result appears at `destination` only when it is complete.
 pub async fn restore(
     destination: &TeamDirectory,
     settings: &RestoreSettings,
@@ -76,62 +78,71 @@ pub async fn restore(
     let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
     let unpacked = unpack_in_background(archive, copy.path().to_owned()).await;
+    // An error from the OS is blamed on the destination, and a missing decompressor on the archive's format.
+    // Any other error means that the archive is damaged.
     let backup_time = unpacked.map_err(|cause| match (cause.raw_os_error(), cause.kind()) {
         (Some(_), _) => at(destination.path())(cause),
         (None, io::ErrorKind::NotFound) => at(path)(cause),
         (None, _) => TeamError::Damaged { path: path.clone(), cause },
     })?;
-    let mut member = read_membership(copy)?;
-    let replicas = member.root.committee().size().replicas();
+
+    let mut membership = read_membership(copy)?;
+    let replicas = membership.root.committee().size().replicas();
+    // A member of a committee may have cast votes that the backup lacks, so its key must not sign again.
     if replicas > 1 {
         return Err(TeamError::CommitteeMember(replicas));
     }
-    let mut keys = read_table(&copy.join(REPLICA_CONFIG))?;
+    let mut config = read_table(&copy.join(REPLICA_CONFIG))?;
     if let Some(file) = &settings.database_url_file {
         copy.write(DATABASE_URL, SecretSource::File(file.clone()).read()?.expose())?;
-        keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
+        config.insert("database_url_file".to_owned(), DATABASE_URL.into());
     }
+
+    // Earlier restores of this archive have recorded their recovery roots beside it.
     let record = path.with_added_extension("roots");
-    let mut known = Vec::new();
+    let mut known_roots = Vec::new();
     for file in settings.after.iter().chain(record.exists().then_some(&record)) {
-        known.extend(read_roots(file)?.into_iter().map(|root| (root, file.clone())));
+        known_roots.extend(read_roots(file)?.into_iter().map(|root| (root, file.clone())));
     }
-    known.extend(cached_roots(&member.root));
-    let peer = keys.get("peers").and_then(|peers| peers.get(0)?.as_str());
+    known_roots.extend(cached_roots(&membership.root));
+    let peer = config.get("peers").and_then(|peers| peers.get(0)?.as_str());
     let addresses = NewAddresses { peer, host: settings.host.as_deref() };
-    let archived = member.root.root().replicas[0].clone();
+    let archived = membership.root.root().replicas[0].clone();
     let archived_address = archived.address.or(peer.map(str::to_owned));
-    let roots = recover(&mut member, addresses, &known, &owners(copy, settings)?)?;
-    let epoch = member.root.committee().epoch();
+    let roots = recover(&mut membership, addresses, &known_roots, &owners(copy, settings)?)?;
+    let epoch = membership.root.committee().epoch();
     let root_file = format!("root-{epoch}.json");
-    copy.write(&root_file, member.root.envelope().to_json())?;
-    let replica = member.root.root().replicas[0].clone();
+    copy.write(&root_file, membership.root.envelope().to_json())?;
+
+    let replica = membership.root.root().replicas[0].clone();
     // An earlier restore may also have changed the host.
     let has_moved = replica.address != archived_address || replica.api != archived.api;
     if has_moved && let Some(address) = replica.address {
-        keys.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
+        config.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
         // The earlier roots would send the clients to the lost machine.
-        let root = String::from_utf8_lossy(&member.root.envelope().to_json()).into_owned();
+        let root = String::from_utf8_lossy(&membership.root.envelope().to_json()).into_owned();
         replace_key(copy, PROFILE, "root", root)?;
         replace_key(copy, AGENT_CONFIG, "root_file", root_file)?;
     }
-    copy.write(REPLICA_CONFIG, keys.to_string())?;
+    copy.write(REPLICA_CONFIG, config.to_string())?;
     for directory in [copy.join(REPLICA_DATA), copy.watch_state()] {
         StateFile::mark_as_restored(&directory).map_err(at(&directory))?;
     }
-    let unloaded = match load_database(copy, keys.contains_key("database_url_file")).await {
+
+    let unloaded = match load_database(copy, config.contains_key("database_url_file")).await {
         // With these settings, the replica would not start.
         Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => return Err(error),
+        // The replica works without its history, so keep the dump and report the error.
         loaded => loaded.err().map(|error| (destination.join(UNLOADED_DUMP), error)),
     };
     if unloaded.is_some() {
         fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
     }
-    let listed = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
+    let roots_json = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = if is_pipe {
         Err(io::Error::other("it is a pipe"))
     } else {
-        replace_file(&record, &listed).map(|()| record)
+        replace_file(&record, &roots_json).map(|()| record)
     };
     staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
@@ -177,8 +188,8 @@ pub fn remember_root(directory: &TeamDirectory) {
 
 /// Returns the roots that this user's commands have seen, each with its file. A file is named after the root that a profile
 /// pins, which changes with the host, so all are read.
-fn cached_roots(any: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {
-    let entries = roots_cache_file(any).and_then(|file| fs::read_dir(file.parent()?).ok());
+fn cached_roots(any_root: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {
+    let entries = roots_cache_file(any_root).and_then(|file| fs::read_dir(file.parent()?).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.path());
     files.filter(|file| file.extension().is_some_and(|kind| kind == "roots")).flat_map(|file| {
         read_roots(&file).unwrap_or_default().into_iter().map(move |root| (root, file.clone()))
@@ -195,6 +206,7 @@ fn read_roots(file: &Path) -> Result<Vec<VerifiedRoot>, TeamError> {
     Ok(listed.iter().map(|root| VerifiedRoot::verify_pinned(&root.to_json())).collect::<Result<_, _>>()?)
 }
 
+/// Opens the owner keys that sign the recovery: those given, or else the one in the archive.
 fn owners(copy: &TeamDirectory, settings: &RestoreSettings) -> Result<Vec<Signer>, TeamError> {
     let archived = copy.join(OWNER_KEY);
     if settings.owner_keys.is_empty() && archived.exists() {
@@ -226,19 +238,21 @@ fn recover(
         let later = known
             .iter()
             .filter(|(root, _)| root.committee().cluster() == cluster && epoch_of(root) >= next.epoch);
-        let Some((earlier, file)) = later.min_by_key(|(root, _)| epoch_of(root)) else {
+        // If no root of this epoch or a later one exists yet, sign a new one. Otherwise follow the existing
+        // root, so that no epoch gets two.
+        let Some((existing, file)) = later.min_by_key(|(root, _)| epoch_of(root)) else {
             let signed = sign(&next, &member.root, owners)?;
             member.enter_recovery_epoch(&signed.to_json())?;
             roots.push(signed);
             return Ok(roots);
         };
         let continues_from_backup =
-            earlier.root().prev == next.prev && earlier.root().recovery == next.recovery;
+            existing.root().prev == next.prev && existing.root().recovery == next.recovery;
         if !continues_from_backup {
-            return Err(TeamError::OlderThanRoot { epoch: epoch_of(earlier), file: file.clone() });
+            return Err(TeamError::OlderThanRoot { epoch: epoch_of(existing), file: file.clone() });
         }
-        member.enter_recovery_epoch(&earlier.envelope().to_json())?;
-        roots.push(earlier.envelope().clone());
+        member.enter_recovery_epoch(&existing.envelope().to_json())?;
+        roots.push(existing.envelope().clone());
     }
 }
 
@@ -248,13 +262,14 @@ fn close_epoch(
     NewAddresses { peer, host }: NewAddresses<'_>,
 ) -> Result<Root, TeamError> {
     let closing = member.close(member.root.committee().epoch())?;
-    let before = &member.root;
-    let address = before.root().replicas[0].address.as_deref().or(peer).map(str::to_owned);
-    let mut draft = Draft::from_root(before.root(), address.as_slice(), wall_clock().plus(ROOT_LIFETIME));
-    let rules = before.root().rules.unwrap_or(member.genesis.rules.number());
+    let previous = &member.root;
+    let address = previous.root().replicas[0].address.as_deref().or(peer).map(str::to_owned);
+    let mut draft = Draft::from_root(previous.root(), address.as_slice(), wall_clock().plus(ROOT_LIFETIME));
+    let rules = previous.root().rules.unwrap_or(member.genesis.rules.number());
     draft.set_rules_version(Draft::default_rules_version(Some(rules)));
-    draft.add_closing_statement(&closing, before);
-    let mut next = draft.build_next_root(before)?;
+    draft.add_closing_statement(&closing, previous);
+    let mut next = draft.build_next_root(previous)?;
+    // The replica has moved to another machine, and keeps its ports.
     if let Some(host) = host {
         let RootReplica { address, api, .. } = &mut next.replicas[0];
         for address in address.iter_mut().chain(api) {
@@ -268,18 +283,25 @@ fn port_of(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
-fn sign(next: &Root, before: &VerifiedRoot, owners: &[Signer]) -> Result<Envelope, TeamError> {
+/// Signs the `next` root with each owner's key, and checks that it is a valid successor of `previous`.
+fn sign(next: &Root, previous: &VerifiedRoot, owners: &[Signer]) -> Result<Envelope, TeamError> {
     let mut signed = None;
     for owner in owners {
         let sign = |message: &[u8]| owner.sign(message);
-        signed =
-            Some(next.sign_with(Some(before.as_predecessor()), signed.as_ref(), owner.public(), sign)??);
+        signed = Some(next.sign_with(
+            Some(previous.as_predecessor()),
+            signed.as_ref(),
+            owner.public(),
+            sign,
+        )??);
     }
     let signed = signed.ok_or(TeamError::NoOwnerKey)?;
-    VerifiedRoot::verify_successor(before.as_predecessor(), &signed.to_json())?;
+    VerifiedRoot::verify_successor(previous.as_predecessor(), &signed.to_json())?;
     Ok(signed)
 }
 
+/// Loads the archive's dump, if it has one, into the external or the private Postgres, and then deletes the
+/// dump.
 async fn load_database(copy: &TeamDirectory, is_external: bool) -> Result<(), TeamError> {
     let dump = copy.join(DUMP);
     if !dump.exists() {

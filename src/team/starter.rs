@@ -112,10 +112,12 @@ pub(crate) fn complete_policy_text(text: &str, owner: &str, agent: PublicKey) ->
     let text = if text.contains(PATTERN_HEADER) {
         text.replace(PATTERN_HEADER, &format!("{PATTERN_HEADER}{keys}"))
     } else {
+        // Without a pattern, the keys appear in a comment for the user to copy.
         format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
     };
-    let commented = "\n# [[target]]";
-    text.replace(commented, &format!("{commented}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
+    // Example targets that are commented out get the keys too.
+    let example_target = "\n# [[target]]";
+    text.replace(example_target, &format!("{example_target}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
 }
 
 fn in_shadow_mode(text: &str) -> String {
@@ -128,6 +130,8 @@ pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
     let names = genesis.indicators().filter_map(|indicator| {
         let source = indicator.selector.source.as_ref()?;
         let metric = &indicator.selector.name;
+        // Prometheus adds a suffix for the unit and the type, such as `_count` for a histogram and `_total`
+        // for a counter.
         let name = match (source.as_str(), metric.replace(['.', '-'], "_")) {
             ("airflow", name)
                 if name.starts_with("airflow_dagrun_duration_") || name.ends_with("_dependency_check") =>

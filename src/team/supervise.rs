@@ -56,8 +56,17 @@ struct Service {
     failures: u32,
 }
 
+/// Whether the supervisor gives up when a service cannot recover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServiceRole {
+    Essential,
+    /// It is restarted however often it fails.
+    Optional,
+}
+
 impl Supervisor {
-    /// Locks the directory and starts the database. The children print in the format `output`. The watcher also gets `watch_flags`.
+    /// Locks the directory, and starts the watcher and the database. The children print in the format
+    /// `output`, and the watcher also gets `watch_flags`.
     pub async fn new(
         directory: TeamDirectory,
         output: &str,
@@ -78,16 +87,18 @@ impl Supervisor {
                 failures: 0,
             }
         };
+
         let mut replica = service("the replica", &["run"], REPLICA_CONFIG);
         let agent = directory.needs_agent().then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
         let mut watcher = service("the watcher", &["watch"], WATCH_CONFIG);
         watcher.arguments.extend(["--state-dir".into(), directory.watch_state().into()]);
         watcher.arguments.extend(["--beside".into(), directory.join(REPLICA_CONFIG).into()]);
         watcher.arguments.extend(watch_flags);
-        // Postgres can take long to start, or fail.
+        // Start the watcher first, because it pages, and Postgres can fail or take long to start.
         if directory.watch_config().is_some() {
             watcher.start()?;
         }
+
         let mut postgres = None;
         let has_private_postgres = directory.replica_config()?.database.is_none();
         if has_private_postgres {
@@ -105,19 +116,21 @@ impl Supervisor {
         Ok(Self { directory, has_private_postgres, postgres, replica, agent, watcher, _lock: lock })
     }
 
-    /// Starts the children, and starts again those that exit. Returns when that cannot help.
+    /// Starts the children, and restarts those that exit. Fails only if the replica cannot recover and there
+    /// is no watcher, or if a process cannot be managed.
     pub async fn run(&mut self) -> Result<Infallible, TeamError> {
         let mut postgres = Box::pin(keep_postgres_running(&self.directory, &mut self.postgres));
         let has_private_postgres = self.has_private_postgres;
         loop {
             let has_watcher = self.directory.watch_config().is_some();
             // Ending this process would end the watcher's pages, which include one about the replica.
-            self.replica.keep_running(!has_watcher)?;
+            let replica_role = if has_watcher { ServiceRole::Optional } else { ServiceRole::Essential };
+            self.replica.keep_running(replica_role)?;
             if has_watcher {
-                self.watcher.keep_running(false)?;
+                self.watcher.keep_running(ServiceRole::Optional)?;
             }
             if let Some(agent) = &mut self.agent {
-                agent.keep_running(false)?;
+                agent.keep_running(ServiceRole::Optional)?;
             }
             tokio::select! {
                 () = &mut postgres, if has_private_postgres => {}
@@ -130,6 +143,7 @@ impl Supervisor {
     pub async fn stop(self) -> Result<(), TeamError> {
         for service in self.agent.into_iter().chain([self.watcher, self.replica]) {
             let Some((mut child, input)) = service.running else { continue };
+            // A child exits when its standard input closes, and is killed when it is dropped.
             drop(input);
             if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
                 tracing::warn!(target: LOG_TARGET, "{} did not exit in time; killing it", service.name);
@@ -171,15 +185,16 @@ async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<Pr
 impl Service {
     /// Starts the service if it is due, and schedules a restart if it has exited. Fails if an essential service
     /// cannot recover.
-    fn keep_running(&mut self, is_essential: bool) -> Result<(), TeamError> {
+    fn keep_running(&mut self, role: ServiceRole) -> Result<(), TeamError> {
         let Some((child, _)) = &mut self.running else {
             return if Instant::now() < self.starts_at { Ok(()) } else { self.start() };
         };
         let Some(status) = child.try_wait().map_err(at(&self.program))? else { return Ok(()) };
         self.running = None;
+        // After a stable run, the count of consecutive failures starts again.
         self.failures = if self.starts_at.elapsed() < STABLE_AFTER { self.failures + 1 } else { 1 };
         let is_permanent = status.code().is_some_and(|code| PERMANENT_FAILURES.contains(&code));
-        if is_essential && (is_permanent || self.failures >= MAX_FAILURES) {
+        if role == ServiceRole::Essential && (is_permanent || self.failures >= MAX_FAILURES) {
             return Err(TeamError::Exited { name: self.name, status });
         }
         let delay = STABLE_AFTER.min(RESTART_DELAY * self.failures);
@@ -188,12 +203,14 @@ impl Service {
         Ok(())
     }
 
+    /// Starts the service as a child that exits when its standard input closes.
     fn start(&mut self) -> Result<(), TeamError> {
         let mut command = Command::new(&self.program);
-        let is_own = |name: &str| {
+        // These variables would configure several programs at once, or let a child notify systemd.
+        let is_for_supervisor = |name: &str| {
             (name.starts_with("QUORATE_") && !INHERITED_VARIABLES.contains(&name)) || name == "NOTIFY_SOCKET"
         };
-        for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_own)) {
+        for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_supervisor)) {
             command.env_remove(name);
         }
         // In its own process group, a child does not receive Ctrl-C, and so can be stopped in its turn.

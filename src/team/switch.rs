@@ -19,6 +19,7 @@ struct Block {
 
 /// Returns the new text of the team's policy file.
 pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> Result<String, TeamError> {
+    // Report a syntax error with its position, because `switch` would ignore it.
     source.parse::<Table>()?;
     let (starter, _) = find_agents_engine(directory)?;
     let remedies = starter.remedies_for(starter.into()).ok_or(TeamError::NoRemedies)?;
@@ -29,18 +30,23 @@ pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> 
 fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamError> {
     // The old starter's introduction describes what it did.
     let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
-    let own = split(&text.replacen(introduction, "", 1));
-    let old = split(old_starter);
-    let is_old = |block: &Block| {
-        block.name().is_some() && old.iter().any(|old| old.name() == block.name()) && !block.reads_watcher()
+    let team_blocks = split(&text.replacen(introduction, "", 1));
+    let old_blocks = split(old_starter);
+    // A remedy can have the name of an old policy, but it reads the watcher's metrics.
+    let is_old_policy = |block: &Block| {
+        block.name().is_some()
+            && old_blocks.iter().any(|old| old.name() == block.name())
+            && !block.reads_watcher()
     };
-    if !own.iter().any(is_old) {
+    if !team_blocks.iter().any(is_old_policy) {
         return Ok(text.to_owned());
     }
-    let mut step = FULL_STEP;
+
+    // Copy every other block. Only the patterns of pools from the old starter are rewritten.
+    let mut smallest_step = FULL_STEP;
     let mut switched = String::new();
-    for block in own.iter().filter(|block| !is_old(block)) {
-        let old_pattern = old.iter().find(|old| block.is_pattern_within(old));
+    for block in team_blocks.iter().filter(|block| !is_old_policy(block)) {
+        let old_pattern = old_blocks.iter().find(|old| block.is_pattern_within(old));
         let (Some(old_pattern), Some((pattern, own_step))) = (old_pattern, block.limit_pool()) else {
             switched += &block.text;
             continue;
@@ -49,20 +55,25 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
         if block.step_formula().is_some_and(|formula| Some(formula) != old_pattern.step_formula()) {
             return Err(TeamError::StepFormula(block.pattern().unwrap_or_default().to_owned()));
         }
-        step = step.min(own_step);
+        smallest_step = smallest_step.min(own_step);
         switched += &pattern;
     }
+
     for remedy in split(remedies) {
         let Some(name) = remedy.name() else { continue };
-        let family = name.split('.').next();
+        // A remedy called `NAME` or `NAME.SUFFIX` replaces the old policy `NAME`.
+        let predecessor_name = name.split('.').next();
         // A remedy whose predecessor the team has removed is not wanted.
-        let Some(earlier) = own.iter().find(|block| block.name() == family && is_old(block)) else {
+        let Some(predecessor) =
+            team_blocks.iter().find(|block| block.name() == predecessor_name && is_old_policy(block))
+        else {
             continue;
         };
+        // The remedy covers the same targets as its predecessor, and its step must fit every pattern.
         for line in remedy.text.lines() {
-            switched += &match earlier.table("policy").and_then(|policy| policy.get("for_each")) {
+            switched += &match predecessor.table("policy").and_then(|policy| policy.get("for_each")) {
                 Some(targets) if line.starts_with("for_each =") => format!("for_each = {targets}"),
-                Some(_) | None => line.replace(&FULL_STEP.to_string(), &step.to_string()),
+                Some(_) | None => line.replace(&FULL_STEP.to_string(), &smallest_step.to_string()),
             };
             switched.push('\n');
         }
@@ -73,12 +84,13 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
 /// Splits a policy file at its top-level tables. Comments and blank lines belong to the code below them.
 fn split(text: &str) -> Vec<Block> {
     let mut texts = vec![String::new()];
-    let mut above = String::new();
+    let mut pending_lines = String::new();
     for line in text.lines() {
-        above += line;
-        above.push('\n');
+        pending_lines += line;
+        pending_lines.push('\n');
         let code = line.split('#').next().unwrap_or_default().trim();
         let name = code.trim_matches(['[', ']', ' ']);
+        // A subtable has a dot in its name, and stays with its parent.
         let starts_table =
             code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
         if starts_table {
@@ -87,10 +99,10 @@ fn split(text: &str) -> Vec<Block> {
         if !code.is_empty()
             && let Some(current) = texts.last_mut()
         {
-            *current += &std::mem::take(&mut above);
+            *current += &std::mem::take(&mut pending_lines);
         }
     }
-    texts.push(above);
+    texts.push(pending_lines);
     texts.into_iter().map(|text| Block { keys: text.parse().unwrap_or_default(), text }).collect()
 }
 
@@ -129,12 +141,15 @@ impl Block {
         let pool = pattern.get_mut("pool")?.as_table_mut()?;
         let step = pool.get("max_step").and_then(Value::as_integer).unwrap_or(FULL_STEP);
         let max = pool.get("max")?.to_string();
+        // `initial * initial` caps only the smallest pools: one slot stays one.
         pool.insert("max".to_owned(), format!("min({}, initial * initial)", max.trim_matches('"')).into());
         pool.insert("max_step".to_owned(), step.into());
         let min = pool.get("min")?.to_string();
         if min.trim_matches('"') != "initial" {
             pool.insert("min".to_owned(), format!("max({}, initial)", min.trim_matches('"')).into());
         }
+
+        // Rewriting the table loses its comments, so they are collected above it.
         let commented_lines = self.text.lines().filter_map(|line| line.split_once('#'));
         let comments = Vec::from_iter(commented_lines.map(|(_, comment)| format!("#{comment}\n"))).concat();
         let lines = pattern.iter().map(|(key, value)| format!("{key} = {value}\n"));

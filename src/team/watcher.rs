@@ -40,6 +40,8 @@ pub struct WatcherSetup {
     pub state_dir: Option<PathBuf>,
 }
 
+/// Writes the watcher's configuration, from an existing watcher's file if there is one, and otherwise from
+/// the engine's login.
 pub(crate) fn write_watcher(
     directory: &TeamDirectory,
     settings: &TeamSettings,
@@ -50,6 +52,7 @@ pub(crate) fn write_watcher(
     }
     if let Some(file) = &setup.file {
         let mut keys = read_table(file)?;
+        // Destinations go into the replica's file, and `quorate up` sets the cluster's keys itself.
         keys.retain(|key, _| !DELIVERY_KEYS.contains(&key) && !CLUSTER_KEYS.contains(&key));
         copy_named_files(directory, &mut keys, &file.with_file_name(""), "watch")?;
         return write_file(directory, &keys);
@@ -57,6 +60,7 @@ pub(crate) fn write_watcher(
     let access = &settings.engine;
     let mut engine = match access.url {
         Some(_) => write_login(directory, access)?,
+        // An engine without a URL is reached through Kubernetes.
         None => pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?,
     };
     engine.extend(copy_connection_files(directory, access)?);
@@ -82,6 +86,7 @@ pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, 
         for starter in Starter::value_variants().iter().filter(|starter| starter.has_remedies()) {
             let Some(Value::Table(login)) = engine.get(<&str>::from(*starter)) else { continue };
             let mut keys = login.clone();
+            // Only the agent's file has this key.
             keys.remove("timeout");
             for key in ["ca_file", "header_file"] {
                 if let Some(file) = engine.get(key) {
@@ -117,23 +122,25 @@ pub(crate) fn copy_delivery(directory: &TeamDirectory, file: &Path) -> Result<Ta
     Ok(keys)
 }
 
-/// Copies the files that `keys` name relative to `origin`, and makes the keys name the copies.
+/// Copies the files and environment secrets that `keys` name into the directory, and makes the keys name the
+/// copies. Paths are relative to `origin`, and each copy's name starts with `prefix`.
 fn copy_named_files(
     directory: &TeamDirectory,
     keys: &mut Table,
     origin: &Path,
     prefix: &str,
 ) -> Result<(), TeamError> {
-    let mut copied = Vec::new();
+    let mut file_keys = Vec::new();
     for (key, value) in keys.iter() {
-        // A service does not have this shell's variables, and neither does a backup.
+        // `NAME_env` becomes `NAME_file`, because neither a service nor a backup has this shell's variables.
         if let Some((stem, variable)) = key.strip_suffix("_env").zip(value.as_str()) {
             let name = format!("{prefix}.{stem}_file");
             directory.write(&name, SecretSource::Environment(variable.to_owned()).read()?.expose())?;
-            copied.push((format!("{stem}_file"), name.into()));
+            file_keys.push((format!("{stem}_file"), name.into()));
         }
     }
     keys.retain(|key, _| !key.ends_with("_env"));
+
     for (key, value) in keys.iter_mut() {
         let name = format!("{prefix}.{key}");
         if let Value::Array(items) = value {
@@ -144,6 +151,7 @@ fn copy_named_files(
             copy_named_files(directory, table, origin, &name)?;
         } else if let Value::String(text) = value {
             let file = origin.join(&*text);
+            // A kubeconfig names further files, so it stays where it is.
             if key == "kubeconfig" {
                 *text = std::path::absolute(&file).map_err(at(&file))?.display().to_string();
             } else if key.ends_with("_file") || OTHER_FILE_KEYS.contains(&key.as_str()) {
@@ -152,10 +160,12 @@ fn copy_named_files(
             }
         }
     }
-    keys.extend(copied);
+    keys.extend(file_keys);
     Ok(())
 }
 
+/// Copies an existing watcher's state, so that its open pages continue. Fails if that watcher is still
+/// running.
 fn copy_state(directory: &TeamDirectory, state_dir: &Path) -> Result<(), TeamError> {
     let lock = state_dir.join(LOCK_FILE);
     let _lock = File::options()
