@@ -187,6 +187,7 @@ pub fn find_duplicate_address<'a>(mut addresses: impl Iterator<Item = &'a str>) 
 /// Returns the host and the port in a form that is equal for all spellings of one address.
 fn normalize_address(address: &str) -> (String, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    // Brackets enclose an IPv6 address, and a fully qualified DNS name may end in a dot.
     let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
     let host = match host.parse::<std::net::IpAddr>() {
         Ok(ip) => ip.to_canonical().to_string(),
@@ -226,6 +227,7 @@ pub fn create_cluster_with_peers(
     if layout.root_path().exists() {
         return Err(BootstrapError::Exists { path: layout.root_path() });
     }
+
     let size = CommitteeSize::new(bootstrap.replicas.len())?;
     let indices = 0..bootstrap.replicas.len();
     let replicas: Vec<SecretKey> = indices
@@ -239,25 +241,30 @@ pub fn create_cluster_with_peers(
     let operators: Vec<SecretKey> = indices
         .map(|index| load_or_generate_key(&layout.operator_key_path(index)))
         .collect::<Result<_, _>>()?;
-    let shared = match agent_keys {
+
+    let shared_agent_key = match agent_keys {
         AgentKeys::Shared => Some(load_or_generate_key(&layout.shared_agent_key_path())?),
         AgentKeys::Separate => None,
     };
     let mut agents = BTreeMap::new();
     for target in bootstrap.policies.targets_without_agent() {
-        let key = match &shared {
+        let key = match &shared_agent_key {
             Some(key) => key.public(),
-            // Only an agent with a configuration file can serve a pattern, and it can serve all of them.
+            // This name stands for a pattern. Only an agent with a configuration file can serve patterns, and
+            // one such agent can serve them all, so patterns always share a key.
             None if is_stand_in(target) => load_or_generate_key(&layout.shared_agent_key_path())?.public(),
             None => load_or_generate_key(&layout.agent_key_path(target))?.public(),
         };
         agents.insert(target.clone(), key);
     }
-    let completion = GenesisDefaults { agents, owner: Some(owner_name(0)), rules: Rules::NEWEST };
-    let genesis = scale_genesis(&bootstrap.policies.genesis(&completion)?, bootstrap.speed);
+
+    let defaults = GenesisDefaults { agents, owner: Some(owner_name(0)), rules: Rules::NEWEST };
+    let genesis = scale_genesis(&bootstrap.policies.genesis(&defaults)?, bootstrap.speed);
     write_text_file(&layout.genesis_path(), &policy_text(&genesis))?;
+
     let keys = BootstrapKeys { replicas: &replicas, owners: &owners, operators: &operators };
     let root = build_first_root(keys, &genesis, size, bootstrap.now);
+    // Each owner adds its signature to the same envelope.
     let mut envelope = None;
     for owner in &owners {
         envelope = Some(root.sign(envelope.as_ref(), owner)?);
@@ -265,6 +272,7 @@ pub fn create_cluster_with_peers(
     let envelope = envelope.map_or_else(Vec::new, |envelope| envelope.to_json());
     let root = VerifiedRoot::verify_first(&envelope)?;
     root.check_genesis(&genesis)?;
+
     let envelope = String::from_utf8_lossy(&envelope);
     write_directories(&layout, &bootstrap.replicas, peers, &envelope)?;
     // Write the root last. It marks the cluster as created, and without it the bootstrap can be run again.
@@ -294,10 +302,11 @@ fn write_directories(
 ) -> Result<(), BootstrapError> {
     let genesis = read_text_file(layout.genesis_path())?;
     for (index, replica) in replicas.iter().enumerate() {
-        let own = ClusterLayout::new(layout.replica_dir(index));
-        write_text_file(&own.root_path(), root)?;
-        write_text_file(&own.genesis_path(), &genesis)?;
+        let replica_layout = ClusterLayout::new(layout.replica_dir(index));
+        write_text_file(&replica_layout.root_path(), root)?;
+        write_text_file(&replica_layout.genesis_path(), &genesis)?;
         let file = ReplicaFile {
+            // The root and the genesis are in the replica's own directory.
             cluster: "",
             next_root: false,
             listen: replica.peer,
@@ -321,6 +330,7 @@ fn owner_name(index: usize) -> String {
     format!("owner-{index}")
 }
 
+/// Builds the unsigned first root, in which each owner has one replica and one operator.
 fn build_first_root(
     keys: BootstrapKeys<'_>,
     genesis: &Genesis,
@@ -331,6 +341,7 @@ fn build_first_root(
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
     Root {
         v: 1,
+        // A first root has no cluster ID or predecessor to name.
         cluster: Digest::ZERO,
         epoch: Epoch::new(1),
         replicas: replicas
@@ -389,6 +400,7 @@ pub struct ReplicaFile<'a> {
 }
 
 impl ReplicaFile<'_> {
+    /// Writes `replica.toml` into `directory`.
     pub fn write(&self, directory: &Path) -> Result<(), BootstrapError> {
         let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
         let keys = ReplicaKeys {

@@ -21,7 +21,9 @@ pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
     check_text(&file, &text)
 }
 
+/// Validates the text as a replica file if it has only replica keys, and as a policy file otherwise.
 fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
+    // This shortcut avoids parsing a huge policy file twice.
     if PolicyFile::count_target_tables(text) > 0 {
         return PolicyFile::parse(file, text).map(ValidatedFile::Policy);
     }

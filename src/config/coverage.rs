@@ -47,15 +47,19 @@ impl CoverageReport {
         let mut coverage = Self::default();
         for template in genesis.templates() {
             let name = &template.policy.name;
-            let now = covered_targets(genesis, name);
-            let was = before.map_or_else(|| now.clone(), |before| covered_targets(before, name));
-            let gained: Vec<TargetId> = now.difference(&was).copied().cloned().collect();
-            if !was.is_empty() && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(was.len()) {
-                let now = now.len();
-                let was = was.len();
+            let covered = covered_targets(genesis, name);
+            let covered_before =
+                before.map_or_else(|| covered.clone(), |before| covered_targets(before, name));
+            let gained: Vec<TargetId> = covered.difference(&covered_before).copied().cloned().collect();
+            // Warn if an existing template at least doubles, by too many targets to review one by one.
+            if !covered_before.is_empty()
+                && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(covered_before.len())
+            {
+                let count = covered.len();
+                let count_before = covered_before.len();
                 let new = format_truncated_names(&gained);
                 coverage.warnings.push(format!(
-                    "policy {name} would cover {now} targets instead of {was}; new targets: {new}"
+                    "policy {name} would cover {count} targets instead of {count_before}; new targets: {new}"
                 ));
             }
             coverage.warnings.extend(template_warnings(template, genesis));
@@ -67,12 +71,13 @@ impl CoverageReport {
             });
             coverage.templates.push(TemplateCoverage {
                 policy: name.clone(),
-                instances: now.len(),
+                instances: covered.len(),
                 in_shadow: in_shadow.count(),
                 gained,
-                lost: was.difference(&now).copied().cloned().collect(),
+                lost: covered_before.difference(&covered).copied().cloned().collect(),
             });
         }
+
         coverage.warnings.extend(overlap_warnings(genesis));
         coverage.warnings.extend(uncarried_sources_warning(genesis));
         for pattern in genesis.patterns() {
@@ -162,10 +167,11 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     let Some(each) = &template.policy.for_each else { return Vec::new() };
     let name = &template.policy.name;
     let count = template.targets.len();
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     let all: Vec<&TargetId> = genesis.present_targets().map(|(_, target)| &target.id).collect();
     let matched: BTreeSet<&TargetId> =
         all.iter().copied().filter(|id| matches_glob(&each.target, id)).collect();
+    // A pattern's members join at run time, so a glob that overlaps a pattern may match targets later.
     let may_get_members = |glob: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
     if count == 0 && !may_get_members(&each.target) {
         let why = match (all.len(), matched.len()) {
@@ -181,32 +187,38 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
                 format!("`except` excludes all {targets} targets that the `for_each` pattern matches")
             }
         };
-        doubts.push(format!("policy {name} has no instances and does nothing: {why}"));
+        warnings.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
-    let is_idle = |pattern: &&String| match TargetId::new(*pattern) {
+
+    let excludes_nothing = |pattern: &&String| match TargetId::new(*pattern) {
+        // A valid ID has no wildcard, so a lookup is enough.
         Ok(id) => !matched.contains(&id),
         Err(_) => !matched.iter().any(|id| matches_glob(pattern, id)),
     };
-    let idle =
-        format_truncated_names(each.except.iter().filter(is_idle).filter(|glob| !may_get_members(glob)));
-    if !idle.is_empty() {
-        doubts.push(format!(
-            "policy {name} has `except` entries that match none of its targets: {idle}; an entry must \
-             match the full target name"
+    let unused_exceptions = format_truncated_names(
+        each.except.iter().filter(excludes_nothing).filter(|glob| !may_get_members(glob)),
+    );
+    if !unused_exceptions.is_empty() {
+        warnings.push(format!(
+            "policy {name} has `except` entries that match none of its targets: {unused_exceptions}; \
+             an entry must match the full target name"
         ));
     }
-    let asks_a_template =
+
+    // Instances can differ without a placeholder if each depends on its own instance of another template.
+    // `Genesis::policy` finds no policy under a template's name.
+    let depends_on_template =
         template.policy.policy_dependencies().any(|other| other != name && genesis.policy(other).is_none());
     if count > 1
-        && !asks_a_template
+        && !depends_on_template
         && !template.policy.selectors().into_iter().any(Selector::has_placeholder)
     {
-        doubts.push(format!(
+        warnings.push(format!(
             "all {count} instances of policy {name} read the same series; use a placeholder such as \
              {{target.name}} to select a separate series for each target"
         ));
     }
-    doubts
+    warnings
 }
 
 /// Returns a warning for each group of policies that change the same targets, if at least one of them is a
@@ -218,25 +230,31 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         policy
     };
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
-    let is_bound =
+    // A calendar's bound limits the other policies on its target, and does not compete with them.
+    let only_sets_bound =
         |policy: &Policy| policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds();
-    for (index, (_, instances)) in declared.iter().enumerate().filter(|(_, (policy, _))| !is_bound(policy)) {
+    for (index, (_, instances)) in
+        declared.iter().enumerate().filter(|(_, (policy, _))| !only_sets_bound(policy))
+    {
         let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
+        // Notifications do not change a target, so they cannot conflict.
         for action in actions.filter(|action| action.change != ActionKind::Notify) {
             by_target.entry(&action.target).or_default().insert(index);
         }
     }
-    let mut shared: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
+
+    let mut targets_by_rivals: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
     for (target, policies) in by_target {
         // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.
         let groups =
             BTreeSet::from_iter(policies.iter().map(|index| policy_at(index).name.split('.').next()));
         if groups.len() > 1 && policies.iter().any(|index| policy_at(index).for_each.is_some()) {
-            shared.entry(policies).or_default().push(target);
+            targets_by_rivals.entry(policies).or_default().push(target);
         }
     }
+
     let mut warnings = Vec::new();
-    for (policies, targets) in shared {
+    for (policies, targets) in targets_by_rivals {
         let policies = format_truncated_names(policies.iter().map(|index| &policy_at(index).name));
         warnings.push(format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \

@@ -152,6 +152,7 @@ impl Draft {
     /// Creates a draft without parties. Its root expires at the end of the UTC day that contains `until`.
     #[must_use]
     pub fn new(until: UnixMillis) -> Self {
+        // `expires` names the first day on which the root is no longer trusted.
         let until = until.plus(Millis::from_secs(24 * 3600));
         let at =
             i64::try_from(until.as_millis()).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
@@ -175,14 +176,15 @@ impl Draft {
     /// addresses in the root's order.
     #[must_use]
     pub fn from_root(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
-        let key = |name: &str, key| DraftKey {
+        // Keys that the current root lists need no proof of possession.
+        let entry = |name: &str, key| DraftKey {
             name: name.to_owned(),
             key,
             proof: String::new(),
             api: None,
             scope: OperatorScope::UNLIMITED,
         };
-        let party = |owner: &RootOwner| {
+        let party_of = |owner: &RootOwner| {
             let replicas = in_force
                 .replicas
                 .iter()
@@ -190,7 +192,7 @@ impl Draft {
                 .filter(|(replica, _)| replica.owner == owner.name)
                 .map(|(replica, address)| DraftKey {
                     api: replica.api.clone(),
-                    ..key(address, replica.ed25519)
+                    ..entry(address, replica.ed25519)
                 })
                 .collect();
             let operators = in_force
@@ -199,12 +201,14 @@ impl Draft {
                 .filter(|operator| operator.owner == owner.name)
                 .map(|operator| DraftKey {
                     scope: operator.scope.clone(),
-                    ..key(&operator.name, operator.ed25519)
+                    ..entry(&operator.name, operator.ed25519)
                 })
                 .collect();
-            DraftParty { name: owner.name.clone(), owner: Some(key("", owner.ed25519)), replicas, operators }
+            // An owner's entry has no name of its own, because the party's name identifies it.
+            let owner_entry = entry("", owner.ed25519);
+            DraftParty { name: owner.name.clone(), owner: Some(owner_entry), replicas, operators }
         };
-        let parties = in_force.owners.iter().map(party).collect();
+        let parties = in_force.owners.iter().map(party_of).collect();
         let rules = Some(Self::default_rules_version(in_force.known_rules()));
         let protocol = Some(in_force.protocol);
         // Omit the default threshold, so that it adapts when the number of owners changes.
@@ -264,8 +268,8 @@ impl Draft {
     /// # Errors
     /// Returns [`DraftError::Missing`] if the draft does not contain the replica.
     pub fn remove_replica(&mut self, replica: Digest) -> Result<String, DraftError> {
-        let has = |party: &&mut DraftParty| party.replicas.iter().any(|known| known.key == replica);
-        let party = self.parties.iter_mut().find(has);
+        let has_replica = |party: &&mut DraftParty| party.replicas.iter().any(|known| known.key == replica);
+        let party = self.parties.iter_mut().find(has_replica);
         let party = party.ok_or_else(|| {
             missing_part_error(
                 "it does not contain this replica, which may already have been replaced or removed",
@@ -320,15 +324,18 @@ impl Draft {
             check_address(api)?;
         }
         scope.check().map_err(|why| missing_part_error(format!("operator {name}: {why}")))?;
+        // An owner's entry has no name, and a replica's name is its address.
         match role {
             KeyRole::Owner => {}
             KeyRole::Replica => check_address(name)?,
             KeyRole::Operator => check_name(name)?,
         }
+
         let key = Digest::from_bytes(key.to_bytes());
         let api = api.map(str::to_owned);
         let mut entry = DraftKey { name: name.to_owned(), key, proof: String::new(), api, scope };
         entry.proof = base16ct::lower::encode_string(sign(&proof_payload(party, role, &entry))?.as_bytes());
+
         let index = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
             self.parties.push(DraftParty {
                 name: party.to_owned(),
@@ -347,6 +354,7 @@ impl Draft {
             KeyRole::Replica => &mut party.replicas,
             KeyRole::Operator => &mut party.operators,
         };
+        // The same name means a new key for that entry, and the same key means a new name or address.
         match list.iter_mut().find(|known| known.name == entry.name || known.key == entry.key) {
             Some(known) => *known = entry,
             None => list.push(entry),
@@ -377,6 +385,7 @@ impl Draft {
                 }
             }
         }
+        // Relays and agents are defined in the policy file, which may not have been added yet.
         let Ok(genesis) = self.parse_genesis() else { return entries };
         for relay in &genesis.relays {
             entries.extend(
@@ -415,12 +424,14 @@ impl Draft {
         completion: &GenesisDefaults,
     ) -> Result<(), DraftError> {
         let mut genesis = file.genesis(completion)?;
-        // Other parties may have added their relays to an earlier policy file.
+        // Keep the relays that other parties added to the earlier policy file, as long as they are valid in
+        // the new one: their sources need owners, and names and keys must be unique.
         for relay in self.parse_genesis().into_iter().flat_map(|earlier| earlier.relays) {
-            let is_owned = relay.sources.iter().all(|source| genesis.source_owner(source).is_some());
+            let sources_have_owners =
+                relay.sources.iter().all(|source| genesis.source_owner(source).is_some());
             let is_new =
                 genesis.relays.iter().all(|known| known.name != relay.name && known.ed25519 != relay.ed25519);
-            if is_owned && is_new {
+            if sources_have_owners && is_new {
                 genesis.relays.push(relay);
             }
         }
@@ -443,6 +454,7 @@ impl Draft {
         genesis.relays.retain(|known| known.name != relay.name);
         genesis.relays.push(relay);
         self.set_genesis(&genesis)?;
+        // Parsing the new text validates the relay.
         self.parse_genesis().map(drop)
     }
 

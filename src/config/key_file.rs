@@ -85,6 +85,8 @@ pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
         return Err(KeyFileError::Unsupported { path: path.to_owned(), why });
     }
     let raw = parse_raw_public_key(&text).map_err(|why| {
+        // These characters suggest an OpenSSH or PEM key, for which the detailed reason helps. Anything else
+        // is most likely mistyped hexadecimal.
         if text.trim().contains([' ', '-', '\n']) {
             KeyFileError::Unsupported { path: path.to_owned(), why }
         } else {
@@ -145,7 +147,9 @@ enum KeyTextError {
     Malformed,
 }
 
+/// Parses lines that hold a single Ed25519 public key, in any form that [`parse_raw_public_key`] accepts.
 fn parse_one_key(lines: &[&str]) -> Result<Digest, KeyTextError> {
+    // The DER header of an Ed25519 SubjectPublicKeyInfo (RFC 8410).
     const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
     let mut words = lines.iter().flat_map(|line| line.split_whitespace());
     let kind = words.next().unwrap_or_default();
@@ -154,6 +158,7 @@ fn parse_one_key(lines: &[&str]) -> Result<Digest, KeyTextError> {
         _ if ["ssh-", "sk-", "ecdsa-"].iter().any(|start| kind.starts_with(start)) => {
             return Err(KeyTextError::OtherAlgorithm { kind: kind.to_owned() });
         }
+        // Anything else is hexadecimal or base64. Join its lines, without the BEGIN and END lines of PEM.
         _ => lines.iter().copied().filter(|line| !line.ends_with(" PUBLIC KEY-----")).collect(),
     };
     if let Ok(from_hex) = encoded.parse() {

@@ -76,6 +76,7 @@ impl PolicyDiff {
     pub fn compute(before: &Genesis, after: &Genesis) -> Self {
         let old = flatten_entries(before);
         let mut new = flatten_entries(after);
+        // A target whose row is replaced by a pattern still exists, so it must not appear as removed.
         new.extend(rows_that_become_members(before, after));
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
         let differing = all.into_iter().filter_map(|entry| {
@@ -83,10 +84,11 @@ impl PolicyDiff {
             diff_entry(table, name, old.get(entry), new.get(entry))
         });
         let (policies, others): (Vec<_>, Vec<_>) =
-            differing.partition(|one| POLICY_TABLES.contains(&one.table.as_str()));
-        let (beside, fixed): (Vec<_>, Vec<_>) = others
-            .into_iter()
-            .partition(|one| before.rules.reconfigures_within_an_epoch() && one.can_change_within_epoch());
+            differing.partition(|difference| POLICY_TABLES.contains(&difference.table.as_str()));
+        // Of the differences outside policies, `beside` can take effect now, and `fixed` needs a new epoch.
+        let (beside, fixed): (Vec<_>, Vec<_>) = others.into_iter().partition(|difference| {
+            before.rules.reconfigures_within_an_epoch() && difference.can_change_within_epoch()
+        });
         Self { fixed, beside, policies, order: changed_order(before, after) }
     }
 
@@ -107,11 +109,12 @@ impl PolicyDiffEntry {
         if self.table == "target" {
             common.name.clear();
             common.keys.remove("id");
-            let is_own = |key: &String| {
+            // New targets from one table usually differ only in their labels, pool sizes and state series.
+            let is_specific = |key: &String| {
                 self.kind == DifferenceKind::Added
                     && (key.starts_with("labels.") || key.starts_with("pool.") || key == "seen")
             };
-            for (key, (_, value)) in common.keys.extract_if(.., |key, _| is_own(key)) {
+            for (key, (_, value)) in common.keys.extract_if(.., |key, _| is_specific(key)) {
                 line += &format!("  {key} = {}", value.unwrap_or_default());
             }
         }
@@ -124,6 +127,7 @@ impl PolicyDiffEntry {
     }
 }
 
+/// Compares the keys of one entry before and after. Returns `None` if they are equal.
 fn diff_entry(
     table: &str,
     name: &str,
@@ -156,38 +160,44 @@ fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     moved.then_some(after)
 }
 
-/// Returns the entries of the targets that lose their row but stay as members, each with the key `pattern`.
+/// Returns the entries of the targets that `before` lists and that `after` covers only through a pattern.
+/// Each entry has the additional key `pattern`, with the pattern's name.
 fn rows_that_become_members(before: &Genesis, after: &Genesis) -> FlattenedEntries {
-    let mut patterns = BTreeMap::new();
+    let mut pattern_names = BTreeMap::new();
     let mut rows = Vec::new();
     for (_, member) in preview_members(&after.without_members(), &before.without_members()).present_targets()
     {
         let mut row = member.clone();
+        // Only members have this label. It is removed so that it does not show up as a change.
         if let Some(pattern) = row.labels.remove(PATTERN_LABEL) {
-            patterns.insert(("target".to_owned(), row.id.to_string()), format!("{pattern:?}"));
+            pattern_names.insert(("target".to_owned(), row.id.to_string()), format!("{pattern:?}"));
             rows.push(row);
         }
     }
     if rows.is_empty() {
         return FlattenedEntries::new();
     }
+    // Format the members through a temporary genesis, and then drop its other tables, such as `[cycle]`.
     let mut entries = flatten_entries(&Genesis::new(after.rules, after.parameters, rows, Vec::new()));
     entries.retain(|entry, keys| {
-        let Some(pattern) = patterns.remove(entry) else { return false };
+        let Some(pattern) = pattern_names.remove(entry) else { return false };
         keys.insert("pattern".to_owned(), pattern);
         true
     });
     entries
 }
 
+/// Returns the keys and values of each table in the policy file of `genesis`, by the table's kind and name.
 fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
     let file: toml::Table = toml::from_str(&flat_policy_text(genesis)).expect("its text is a policy file");
     let mut entries = FlattenedEntries::new();
     for (table, value) in file {
+        // `[[table]]` parses as an array, and `[table]` as a single value.
         let items = value.as_array().map_or_else(|| std::slice::from_ref(&value), Vec::as_slice);
         for item in items {
             let mut keys = BTreeMap::new();
             flatten_toml_value("", item, &mut keys);
+            // Targets are named by `id`, patterns by `target`, and others by `name`. `[cycle]` has no name.
             let name =
                 ["id", "name", "target"].iter().find_map(|key| Some(item.get(key)?.as_str()?.to_owned()));
             entries.insert((table.clone(), name.unwrap_or_default()), keys);
@@ -221,8 +231,9 @@ impl fmt::Display for PolicyDiffEntry {
                 write!(f, "\n    {key} = {}", new.as_deref().unwrap_or_default())
             }),
             DifferenceKind::Changed => keys.iter().try_for_each(|(key, (old, new))| {
-                let word = |value: &Option<String>| value.clone().unwrap_or_else(|| "left out".to_owned());
-                write!(f, "\n    {key}: {} -> {}", word(old), word(new))
+                let describe =
+                    |value: &Option<String>| value.clone().unwrap_or_else(|| "left out".to_owned());
+                write!(f, "\n    {key}: {} -> {}", describe(old), describe(new))
             }),
         }
     }
@@ -232,21 +243,25 @@ impl fmt::Display for PolicyDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Targets with the same change form a group: the change, and one line for each target.
         let mut groups: Vec<(PolicyDiffEntry, Vec<String>)> = Vec::new();
-        let mut indices = BTreeMap::new();
-        for one in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
-            let (common, line) = one.split_common_and_specific();
-            let index = *indices.entry(common.to_string()).or_insert(groups.len());
+        let mut group_indices = BTreeMap::new();
+        for entry in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
+            let (common, line) = entry.split_common_and_specific();
+            let index = *group_indices.entry(common.to_string()).or_insert(groups.len());
             match groups.get_mut(index) {
-                Some((shown, lines)) => {
+                Some((heading, lines)) => {
+                    // From the second target on, the heading shows a count instead of the first target's
+                    // name.
                     lines.push(line);
-                    *shown = PolicyDiffEntry { table: format!("{} targets", lines.len()), ..common };
+                    *heading = PolicyDiffEntry { table: format!("{} targets", lines.len()), ..common };
                 }
-                None => groups.push((one.clone(), vec![line])),
+                None => groups.push((entry.clone(), vec![line])),
             }
         }
+
         let mut lines = Vec::new();
-        for (shown, targets) in groups {
-            lines.push(shown.to_string());
+        for (heading, targets) in groups {
+            lines.push(heading.to_string());
+            // The heading of a single entry already names it.
             if targets.len() > 1 {
                 lines.extend(targets);
             }

@@ -30,7 +30,8 @@ pub fn is_in_group(policy: &str, group: &str) -> bool {
     policy.strip_prefix(group).is_some_and(|rest| rest.starts_with('.'))
 }
 
-/// Returns the names of the policies with an action in the group `name`, or only that name if it is a policy's or no group's.
+/// Returns the names of the policies with an action in the group `name`. Returns `name` itself if a policy
+/// has that name, or if there is no such group.
 ///
 /// # Errors
 /// Returns [`ConfigError`] if the file is invalid.
@@ -48,40 +49,45 @@ pub fn expand_group(source: ConfigText<'_>, name: &str) -> Result<Vec<String>, C
 /// # Errors
 /// Returns [`ConfigError`] if the file is invalid, or has no such policy with an action.
 pub fn enable_policy(source: ConfigText<'_>, name: &str) -> Result<String, ConfigError> {
-    let wrong = |message: String| ConfigError::for_whole_file(source.file, message);
+    let file_error = |message: String| ConfigError::for_whole_file(source.file, message);
     let action_in = |text: &str| {
         let Policies { policy: policies } = ConfigText { text, ..source }.parse()?;
-        let near = suggestion_suffix(name, policies.iter().map(|policy| policy.name.as_str()));
+        let suggestion = suggestion_suffix(name, policies.iter().map(|policy| policy.name.as_str()));
         let policy = policies.into_iter().find(|policy| policy.name == name);
-        let policy = policy.ok_or_else(|| wrong(format!("there is no policy named {name:?}{near}")))?;
-        policy.then.ok_or_else(|| wrong(format!("policy {name} has no action, so it is always enabled")))
+        let policy =
+            policy.ok_or_else(|| file_error(format!("there is no policy named {name:?}{suggestion}")))?;
+        policy.then.ok_or_else(|| file_error(format!("policy {name} has no action, so it is always enabled")))
     };
+
     let Action { mode, risk } = action_in(source.text)?;
     let text = source.text;
     if let Some(span) = mode.map(|mode| mode.span()) {
         return Ok(format!("{}\"act\"{}", &text[..span.start], &text[span.end..]));
     }
-    // The action may be an inline table, a table, or dotted keys.
+    // There is no `mode`, so insert one after `risk`, which every action has. The action may be an inline
+    // table, dotted keys or a table, so try the syntax of each, and keep the first that parses.
     let insertions = [", mode = \"act\"", "\nthen.mode = \"act\"", "\nmode = \"act\""];
     let (before, after) = text.split_at(risk.map_or(text.len(), |risk| risk.span().end));
     let mut edits = insertions.into_iter().map(|insertion| format!("{before}{insertion}{after}"));
     let edited = edits.find(|edited| action_in(edited).is_ok_and(|action| action.mode.is_some()));
-    edited.ok_or_else(|| wrong(format!("add `mode = \"act\"` to the action of policy {name}")))
+    edited.ok_or_else(|| file_error(format!("add `mode = \"act\"` to the action of policy {name}")))
 }
 
-/// Returns a complete policy file without the settings that have their default value. Its rules stay.
+/// Removes each setting from a complete policy file whose removal leaves the genesis unchanged. An invalid
+/// file is returned as it is.
 #[must_use]
 pub fn without_defaults(text: &str) -> String {
     let genesis = |lines: &[&str]| {
         PolicyFile::parse("", &lines.join("\n")).ok()?.genesis(&GenesisDefaults::default()).ok()
     };
     let mut lines = Vec::from_iter(text.lines());
-    let Some(meaning) = genesis(&lines) else { return text.to_owned() };
+    let Some(original) = genesis(&lines) else { return text.to_owned() };
     for index in (0..lines.len()).rev() {
         let is_setting = lines[index].starts_with(|first: char| first.is_ascii_lowercase());
+        // Keep `rules`, because its default depends on the release and the cluster that read the file.
         if is_setting && !lines[index].starts_with("rules ") {
             let line = lines.remove(index);
-            if genesis(&lines).as_ref() != Some(&meaning) {
+            if genesis(&lines).as_ref() != Some(&original) {
                 lines.insert(index, line);
             }
         }

@@ -117,6 +117,7 @@ impl PolicyFile {
     /// Parses and validates the text of a policy file. `file` is the name to show in errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
+        // Reject a huge file before the slow parse.
         check_target_count(file, Self::count_target_tables(text))?;
         let parsed = source.parse::<PolicyFileText>()?;
         // Check the count first, because some checks compare every policy with every other.
@@ -128,6 +129,7 @@ impl PolicyFile {
             );
             return Err(ConfigError::for_whole_file(file, message));
         }
+        // Count again, because a table with `each` defines several targets.
         let targets = parsed.target.iter().map(|table| table.get_ref().target_count()).sum();
         check_target_count(file, targets)?;
         parsed.into_policy_file(source)
@@ -182,23 +184,24 @@ impl PolicyFile {
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key.
     pub fn genesis(&self, completion: &GenesisDefaults) -> Result<Genesis, IncompleteTarget> {
-        let complete = |id: &TargetId, owner: &Option<String>, agent: Option<PublicKey>| {
+        let owner_and_agent = |id: &TargetId, owner: &Option<String>, agent: Option<PublicKey>| {
             let agent = agent.or_else(|| completion.agents.get(id).copied());
             let owner = owner.clone().or_else(|| completion.owner.clone());
             let owner = owner.ok_or_else(|| IncompleteTarget::Owner(id.clone()))?;
             Ok((owner, agent.ok_or_else(|| IncompleteTarget::Agent(id.clone()))?))
         };
         let targets = self.targets.iter().map(|target| {
-            complete(&target.id, &target.owner, target.agent)
+            owner_and_agent(&target.id, &target.owner, target.agent)
                 .map(|(owner, agent)| target.to_target(owner, agent))
         });
         let patterns = self.patterns.iter().map(|pattern| {
-            let (owner, agent) = complete(&pattern.stand_in, &pattern.owner, pattern.agent)?;
+            let (owner, agent) = owner_and_agent(&pattern.stand_in, &pattern.owner, pattern.agent)?;
             Ok(Pattern { owner, agent, ..pattern.outline.clone() })
         });
         let rules = self.rules.unwrap_or(completion.rules);
         let genesis = Genesis {
             rules,
+            // Rules 1 have other defaults for omitted timing keys, so the file was parsed both ways.
             parameters: if rules.has_fixed_default_grace() {
                 *self.parameters()
             } else {
@@ -211,6 +214,7 @@ impl PolicyFile {
             },
             ..Genesis::clone(&self.outline)
         };
+        // Parsing may have assumed the newest default of `if_worse`, which older rules do not have.
         Ok(if rules.keeps_added_capacity() { genesis } else { self.with_earlier_defaults(genesis) })
     }
 

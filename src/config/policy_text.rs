@@ -26,6 +26,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Millis, Quantity, format_duration};
 
+/// Returns the policy file of a genesis, without the members of its patterns.
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
     let genesis = &*genesis.without_members();
@@ -57,7 +58,8 @@ pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     })
 }
 
-fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWriter)) -> String {
+/// Writes all tables of a policy file. `write_targets` writes the `[[target]]` tables, whose layout varies.
+fn render_with_targets(genesis: &Genesis, write_targets: impl Fn(&mut PolicyTextWriter)) -> String {
     let mut lines = PolicyTextWriter::default();
     let parameters = &genesis.parameters;
     lines.write_line("[cycle]");
@@ -75,7 +77,8 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     lines.write_key("checkpoint_interval", parameters.checkpoint_interval);
     lines.write_key("changing_at_once", format_thousandths(parameters.changing_milli));
     lines.write_names("ha_labels", &genesis.governance.ha_labels);
-    put_tables(&mut lines);
+
+    write_targets(&mut lines);
     genesis.patterns().iter().for_each(|pattern| write_pattern(&mut lines, pattern));
     for BoundSource { id, owner } in &genesis.sources {
         lines.write_line("\n[[source]]");
@@ -90,13 +93,15 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     }
     write_proposers(&mut lines, &genesis.governance);
     write_calendars(&mut lines, &genesis.governance);
-    // The policies of a brake are derived from its goal.
+    // A brake's policies are omitted, because parsing generates them again from their goal.
     for (policy, indices) in
         genesis.declarations().filter(|(policy, _)| !matches!(policy.condition, Condition::Brake { .. }))
     {
+        // The action's keys depend on the kind of target. A template's first instance supplies that kind.
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
         write_policy(&mut lines, policy, target.map(|target| &target.kind), genesis);
+        // These keys continue the `[policy.then]` table that `write_policy` wrote last.
         lines.write_key(
             "max_paused",
             genesis.governance.pause_caps.get(&policy.name).copied().map(format_thousandths),
@@ -158,12 +163,14 @@ fn write_proposers(lines: &mut PolicyTextWriter, Governance { proposals, propose
     }
 }
 
+/// Writes the `[[calendar]]` tables, and one `[[time_zone]]` table for each zone that they use, except UTC.
 fn write_calendars(lines: &mut PolicyTextWriter, Governance { calendars, .. }: &Governance) {
     for (name, calendar) in calendars {
         lines.write_line("\n[[calendar]]");
         lines.write_key("name", name);
         lines.write_key("time_zone", &calendar.zone.name);
         let weekly = calendar.weekly.iter().map(|period| {
+            // `period.days` has one bit for each day of the week.
             let days =
                 (0..).zip(DAY_NAMES).filter(|(bit, _)| period.days >> bit & 1 == 1).map(|(_, day)| day);
             let from = format_minutes(period.from);
@@ -226,6 +233,7 @@ fn write_target(lines: &mut PolicyTextWriter, target: &Target) {
 fn write_target_group(lines: &mut PolicyTextWriter, targets: &[&Target]) {
     let Some(first) = targets.first() else { return };
     let id_pattern = TargetRow::new(first).id_pattern;
+    // A single target whose ID has no placeholders needs no `each` list.
     if targets.len() == 1 && id_pattern == first.id.as_str() {
         write_target(lines, first);
         return;
@@ -253,7 +261,8 @@ impl TargetRow {
         let mut labels = target.labels.clone();
         let mut keys = Vec::new();
         let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();
-        // A label whose value is a part of the ID moves from `labels` to a key of the row.
+        // A label whose value is a segment of the ID becomes a placeholder there, and moves from `labels` to
+        // a key of the row. That is impossible if rows already use a key with the label's name.
         labels.retain(|key, value| {
             let part = parts.iter_mut().rfind(|part| *part == value && !ROW_KEYS.contains(&key.as_str()));
             let Some(part) = part else { return true };
@@ -266,6 +275,7 @@ impl TargetRow {
     }
 }
 
+/// Returns the `labels` and `mode` keys of a target, unless they have their default values.
 fn per_target_keys(labels: &TargetLabels, mode: PolicyMode) -> Vec<String> {
     let mut keys = Vec::new();
     let pairs: Vec<String> =
@@ -279,6 +289,7 @@ fn per_target_keys(labels: &TargetLabels, mode: PolicyMode) -> Vec<String> {
     keys
 }
 
+/// Writes the keys that all rows of a `[[target]]` table have in common.
 fn write_shared_target_keys(lines: &mut PolicyTextWriter, target: &Target) {
     match &target.kind {
         TargetKind::Pool { initial, min, max, max_step } => lines.write_line(format_args!(
@@ -327,10 +338,12 @@ fn format_selector_keys(Selector { source, name, attributes }: &Selector) -> Str
     format!("{source}name = {}, attributes = {{ {} }}", format_toml_value(name), attributes.join(", "))
 }
 
+/// Writes a `[[policy]]` or `[[conservation]]` table. `kind` is the kind of the policy's target, if it has
+/// one.
 fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&TargetKind>, genesis: &Genesis) {
     let Policy { name, indicator, condition, action, for_each, over } = policy;
-    let is_check = matches!(condition, Condition::Conservation { .. });
-    lines.write_line(if is_check { "\n[[conservation]]" } else { "\n[[policy]]" });
+    let is_conservation = matches!(condition, Condition::Conservation { .. });
+    lines.write_line(if is_conservation { "\n[[conservation]]" } else { "\n[[policy]]" });
     lines.write_key("name", name);
     lines.write_key("page", genesis.governance.pages.contains(name).then_some(true));
     if let Some(each) = for_each {
@@ -341,9 +354,10 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         ));
     }
     let schedule = policy.calendar_condition();
-    let names_its_series = matches!(condition, Condition::Expression { .. } | Condition::Failing(_))
+    let condition_has_series = matches!(condition, Condition::Expression { .. } | Condition::Failing(_))
         || matches!(condition, Condition::Goal(goal) if !goal.counts_arrivals);
-    if !is_check && schedule.is_none() && !names_its_series {
+    // A calendar reads no series, and the other exceptions write their series inside the condition.
+    if !is_conservation && schedule.is_none() && !condition_has_series {
         lines.write_line(format_args!("series = {}", format_selector(&indicator.selector)));
         lines.write_key("statistic", indicator.statistic);
         lines.write_key("combine", indicator.combine);
@@ -359,10 +373,13 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
     if let Some(action) = action {
         lines.write_line("[policy.then]");
         lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));
+        // `min` and `max` are accepted only at low risk, and bind other policies only under these rules.
+        // Otherwise, the same action is written as a fixed size with one direction disabled.
         let writes_bound = genesis.rules.calendars_set_bounds() && action.risk == Risk::Low;
         let bound = if writes_bound { policy.calendar_bound() } else { None };
         write_action(lines, action, kind, bound);
-        // Under rules 4, the default depends on the action and on its targets.
+        // `write_action` omits a rollback as the default. But under rules 4, a policy that may add capacity
+        // can default to `keep`, so its rollback must be explicit.
         let may_add = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::SetSlots(_));
         let may_keep = genesis.rules.keeps_added_capacity() && may_add && policy.evaluates_plan_effects();
         if may_keep && action.controls.if_worse == IfWorse::Rollback {
@@ -371,6 +388,7 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
     }
 }
 
+/// Writes the keys of a condition. `indicator` is the policy's first input, and `over` is its period.
 fn write_condition(
     lines: &mut PolicyTextWriter,
     condition: &Condition,
@@ -382,6 +400,7 @@ fn write_condition(
             let inflow = &indicator.selector;
             lines.write_key("source", &inflow.source);
             for (term, selector) in [("inflow", inflow), ("outflow", outflow), ("stock", stock)] {
+                // The table states the source once for all three series.
                 let selector = Selector { source: None, ..selector.clone() };
                 lines.write_line(format_args!("{term} = {}", format_selector(&selector)));
             }
@@ -418,6 +437,7 @@ fn write_condition(
         }
         Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals } => {
             let key = if matches!(condition, Condition::Absence { .. }) { "absent" } else { "inactive" };
+            // A fixed duration of silence is stored as the policy's period.
             let limit =
                 over.map_or_else(|| format_thousandths(*after_milli_intervals).to_string(), format_duration);
             lines.write_line(format_args!("when = {{ {key} = \"{limit}\" }}"));
@@ -436,6 +456,7 @@ fn write_condition(
                 format_counter(&failing.successes, &failing.success_filter)
             ));
         }
+        // A brake is written as part of its goal.
         Condition::Brake { .. } => {}
         Condition::Detection { detection, hold } => {
             let hold = if *hold == Millis::ZERO {
@@ -518,6 +539,7 @@ fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
     for (key, series) in series {
         let Some(series) = series else { continue };
         let mut keys = format_selector_keys(&series.selector);
+        // Only the backlog accepts `combine`. The other series are always summed.
         if series.combine != SeriesAggregation::Sum {
             keys += &format!(", combine = {}", format_toml_value(series.combine));
         }
@@ -534,6 +556,7 @@ fn format_thousandths(milli: u32) -> String {
     Quantity::from_nanos(i128::from(milli) * 1_000_000).to_string()
 }
 
+/// Writes the keys of `[policy.then]` other than its target. If `bound` is set, it replaces the change.
 fn write_action(
     lines: &mut PolicyTextWriter,
     action: &PolicyAction,
@@ -546,6 +569,7 @@ fn write_action(
         Some(CalendarBound::Max(max)) => lines.write_key("max", max),
         None => lines.write_line(change_text(action.change, kind)),
     }
+    // `min` and `max` imply the disabled direction, and the parser rejects them together with `up` or `down`.
     if bound.is_some() {
         controls.up.way = DirectionState::Open;
         controls.down.way = DirectionState::Open;
@@ -585,8 +609,10 @@ fn change_text(change: ActionKind, kind: Option<&TargetKind>) -> String {
     }
 }
 
+/// Writes the mode, and each other control that differs from its default.
 fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind: Option<&TargetKind>) {
     let PolicyControls { up, down, judged, if_worse, .. } = *controls;
+    // Equal dead bands are written as one `dead_band`, and unequal ones for each direction. Zero means none.
     let is_one_band = up.dead_band == down.dead_band;
     let band = |slots: u32, is_written: bool| (slots > 0 && is_written).then_some(slots);
     lines.write_key("mode", controls.mode);
@@ -594,12 +620,12 @@ fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind:
     lines.write_key("dead_band", band(up.dead_band, is_one_band));
     lines.write_key("plans_per_hour", controls.plans_per_hour);
     lines.write_key("changing_at_once", controls.changing_milli.map(format_thousandths));
-    for (name, other, direction) in [("up", "down", up), ("down", "up", down)] {
+    for (name, opposite, direction) in [("up", "down", up), ("down", "up", down)] {
         lines.write_key(name, (direction.way != DirectionState::Open).then_some(false));
         lines.write_key(&format!("{name}_per_hour"), direction.slots_per_hour);
         lines.write_key(&format!("{name}_dead_band"), band(direction.dead_band, !is_one_band));
         if direction.after_reversal > Millis::ZERO {
-            lines.write_key(&format!("{name}_after_{other}"), format_duration(direction.after_reversal));
+            lines.write_key(&format!("{name}_after_{opposite}"), format_duration(direction.after_reversal));
         }
     }
     lines.write_key("judged", (judged != SuccessCriterion::BySymptom).then_some(false));

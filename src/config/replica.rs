@@ -209,6 +209,7 @@ impl ReplicaConfig {
     /// Merges flags, environment variables and the file into a configuration. It reads only the replica file
     /// and the database URL file.
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
+        // Without a replica file, merge the flags with an empty one.
         let Some(path) = flags.config.clone() else {
             let source = ConfigText { file: "command line", text: "" };
             return Self::merge_flags_and_file(flags, ReplicaFileText::default(), Path::new(""), source);
@@ -274,6 +275,8 @@ impl ReplicaConfig {
         check_file(&source.parse()?, source)
     }
 
+    /// Builds the configuration, in which a flag overrides the file. Paths in the file are relative to
+    /// `directory`.
     fn merge_flags_and_file(
         flags: ReplicaFlags,
         file: ReplicaFileText,
@@ -282,6 +285,7 @@ impl ReplicaConfig {
     ) -> Result<Self, ConfigError> {
         let file_name = source.file;
         check_journal_is_kept(&flags, &file, directory, file_name)?;
+        // Collecting the components drops redundant `.` segments.
         let in_directory =
             |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(directory.join(path).components()));
         let missing = |key: &str| {
@@ -291,9 +295,10 @@ impl ReplicaConfig {
                 format!("{key} is not set: set --{flag}, QUORATE_{variable}, or {key} in the replica file");
             ConfigError::for_whole_file(file_name, message)
         };
-        let path = |flag: Option<PathBuf>, file: Option<PathBuf>, key| {
+        let required_path = |flag: Option<PathBuf>, file: Option<PathBuf>, key| {
             flag.or_else(|| in_directory(file)).ok_or_else(|| missing(key))
         };
+
         let peers = if flags.peers.is_empty() {
             file.peers.map(Spanned::into_inner).ok_or_else(|| missing("peers"))?
         } else {
@@ -308,6 +313,7 @@ impl ReplicaConfig {
             tls: flags.entrance.tls_files().or(tls),
             tokens: flags.entrance.tokens.or_else(|| in_directory(file.tokens)),
         };
+        // The URL and its file are one setting, so either flag overrides both keys of the file.
         let (url, database_url_file) = match (flags.database_url, flags.database_url_file) {
             (None, None) => {
                 (file.database_url.map(Spanned::into_inner), in_directory(file.database_url_file))
@@ -316,11 +322,11 @@ impl ReplicaConfig {
         };
         let database = DatabaseUrl::read(url, database_url_file.as_deref())?;
         Ok(Self {
-            data_dir: path(flags.data_dir, file.data_dir, "data_dir")?,
-            key_file: path(flags.key_file, file.key_file, "key_file")?,
-            root_file: path(flags.root_file, file.root_file, "root_file")?,
+            data_dir: required_path(flags.data_dir, file.data_dir, "data_dir")?,
+            key_file: required_path(flags.key_file, file.key_file, "key_file")?,
+            root_file: required_path(flags.root_file, file.root_file, "root_file")?,
             next_root_file: flags.next_root_file.or_else(|| in_directory(file.next_root_file)),
-            genesis_file: path(flags.genesis_file, file.genesis_file, "genesis_file")?,
+            genesis_file: required_path(flags.genesis_file, file.genesis_file, "genesis_file")?,
             listen: flags.listen.or(file.listen).ok_or_else(|| missing("listen"))?,
             peers,
             http: http_address(flags.http, file.http, &listener, source)?.ok_or_else(|| missing("http"))?,
@@ -347,30 +353,32 @@ impl ReplicaConfig {
     }
 }
 
-/// Refuses a `--data-dir` with which the replica would start from nothing, although its file names its journal.
+/// Rejects a `--data-dir` without a journal if the file's `data_dir` has one, because the replica would start
+/// without its history.
 fn check_journal_is_kept(
     flags: &ReplicaFlags,
     file: &ReplicaFileText,
     directory: &Path,
     file_name: &str,
 ) -> Result<(), ConfigError> {
-    let (Some(chosen), Some(own)) = (&flags.data_dir, &file.data_dir) else { return Ok(()) };
-    let own = PathBuf::from_iter(directory.join(own).components());
-    let own_key = file.key_file.as_ref().map(|key| directory.join(key));
-    let would_lose_journal = has_journal(chosen) == Some(false) && has_journal(&own) == Some(true);
-    if !would_lose_journal || are_different_keys(flags.key_file.as_deref(), own_key.as_deref()) {
+    let (Some(flag_dir), Some(file_dir)) = (&flags.data_dir, &file.data_dir) else { return Ok(()) };
+    let file_dir = PathBuf::from_iter(directory.join(file_dir).components());
+    let file_key = file.key_file.as_ref().map(|key| directory.join(key));
+    let would_lose_journal = has_journal(flag_dir) == Some(false) && has_journal(&file_dir) == Some(true);
+    // With another key, the flags start a different replica, which does not own that journal.
+    if !would_lose_journal || are_different_keys(flags.key_file.as_deref(), file_key.as_deref()) {
         return Ok(());
     }
     let message = format!(
         "this replica's journal is in {}, but --data-dir is {}; stop the replica, and move `journal*`, `ended-*` \
          and the other files without an extension there, owned by the replica's user; then set `data_dir` to it",
-        own.display(),
-        chosen.display()
+        file_dir.display(),
+        flag_dir.display()
     );
     Err(ConfigError::for_whole_file(file_name, message))
 }
 
-/// Returns `None` if the directory cannot be read.
+/// Returns whether the directory contains a journal, or `None` if it cannot be read.
 fn has_journal(data_dir: &Path) -> Option<bool> {
     if !data_dir.try_exists().ok()? {
         return Some(false);
@@ -416,6 +424,7 @@ fn read_file(path: &Path, name: &str) -> Result<(String, ReplicaFileText), Confi
     Ok((text, file))
 }
 
+/// Validates the settings that need neither flags nor other files.
 fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), ConfigError> {
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
         return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));

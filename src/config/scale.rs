@@ -90,10 +90,10 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     for policy in &mut policies {
         policy.over = policy.over.map(|over| speed.scale_duration(over));
         match &mut policy.condition {
-            Condition::Threshold { hold: span, .. }
-            | Condition::Conservation { over: span, .. }
-            | Condition::Expression { hold: span, .. } => {
-                *span = speed.scale_duration(*span);
+            Condition::Threshold { hold: duration, .. }
+            | Condition::Conservation { over: duration, .. }
+            | Condition::Expression { hold: duration, .. } => {
+                *duration = speed.scale_duration(*duration);
             }
             Condition::Absence { .. }
             | Condition::Inactivity { .. }
@@ -110,10 +110,10 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
                 }
             }
             Condition::Capacity(capacity) => {
-                for span in
+                for duration in
                     [&mut capacity.drain, &mut capacity.lead, &mut capacity.smooth, &mut capacity.keep]
                 {
-                    *span = speed.scale_duration(*span);
+                    *duration = speed.scale_duration(*duration);
                 }
             }
         }
@@ -128,17 +128,20 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
             }
             // A plan could never be applied if it expired before it can be logged, or before operators can
             // approve it. Operators still work in real time.
-            let floor = scaled.parameters.activation_limit.times(2).min(action.expiry);
-            let approved = action.controls.approvals.within.plus(scaled.parameters.activation_limit);
-            action.expiry = speed.scale_duration(action.expiry).max(floor).max(approved);
+            let time_to_log = scaled.parameters.activation_limit.times(2).min(action.expiry);
+            let time_to_approve = action.controls.approvals.within.plus(scaled.parameters.activation_limit);
+            action.expiry = speed.scale_duration(action.expiry).max(time_to_log).max(time_to_approve);
         }
     }
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
 }
 
+/// Divides the timing parameters by `speed`. The bounds between them, such as a grace period of at most one
+/// window, keep the result valid for [`Parameters::check`].
 fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     // A minimum never makes a duration longer than its unscaled value.
-    let with_floor = |span: Millis, least: Millis| speed.scale_duration(span).max(least.min(span));
+    let with_floor =
+        |duration: Millis, floor: Millis| speed.scale_duration(duration).max(floor.min(duration));
     let window = speed.scale_duration(parameters.window);
     let grace = with_floor(parameters.grace, MIN_GRACE_PERIOD).min(window);
     let settle = with_floor(parameters.settle, MIN_SETTLE_TIME);

@@ -90,7 +90,8 @@ impl Signer {
     /// Returns [`SignerError`] if the file is none of these.
     pub fn open(file: &Path) -> Result<Self, SignerError> {
         let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
-        // A pipe can be read only once, and is always taken for a secret key.
+        // Only a regular file is inspected. A pipe can be read only once, so its text stays empty here, and
+        // the last branch reads it as a secret key.
         let metadata = fs::metadata(file).ok().filter(fs::Metadata::is_file);
         let read = |_| text_file::read_from(File::open(file).ok()?.take(MAX_FILE_BYTES)).ok();
         let text = metadata.as_ref().and_then(read).unwrap_or_default();
@@ -106,8 +107,10 @@ impl Signer {
                     .to_owned(),
             ));
         } else if ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|kind| first_line.starts_with(kind)) {
+            // This is an OpenSSH public key, whose secret half is in `ssh-agent`.
             (read_public_key(file)?, Method::SshAgent)
         } else if first_line.contains('=') || first_line.starts_with('[') {
+            // The text looks like TOML, so this is a signer file.
             if metadata.is_some_and(|metadata| metadata.mode() & WORLD_WRITABLE != 0) {
                 return Err(failed(
                     "any user can change this signer's command; run `chmod o-w` on the file".to_owned(),
@@ -123,7 +126,8 @@ impl Signer {
             ));
         } else {
             return match read_secret_key(file) {
-                // Both kinds of key look alike, and after `chmod` a public one would be used as a secret.
+                // A public key in hexadecimal looks like a secret key. If the user only followed the advice
+                // to run `chmod`, it would be used as one.
                 Err(error @ KeyFileError::Secret(SecretFileError::Exposed(_))) => {
                     Err(failed(format!("{error}; but if this is a public key, end its name in .pub instead")))
                 }

@@ -45,6 +45,7 @@ pub fn write_time_zones(
     // Round down to midnight UTC.
     let start = UnixMillis::new(now.minus(PAST_COVERED).as_millis() / DAY.as_millis() * DAY.as_millis());
     for CalendarZone { time_zone: name } in source.parse::<File>()?.calendar {
+        // UTC needs no table, and any other zone needs only one.
         if name.get_ref() != "UTC" && names.insert(name.get_ref().clone()) {
             let unknown = || {
                 source.error(
@@ -63,25 +64,29 @@ pub fn write_time_zones(
 /// Removes each `[[time_zone]]` table, but keeps the comments that precede the next table.
 fn without_zone_tables(text: &str) -> String {
     let mut kept = String::new();
-    let mut trailing = String::new();
+    // Comments and blank lines in a zone table are held back. If a key follows, they belong to the table and
+    // are dropped. If a header follows, they are kept.
+    let mut pending_comments = String::new();
     let mut is_in_zone = false;
     for line in text.split_inclusive('\n') {
         let content = line.split('#').next().unwrap_or_default().trim();
         if content.starts_with('[') {
             is_in_zone = content.replace(' ', "") == "[[time_zone]]";
-            kept += &std::mem::take(&mut trailing);
+            kept += &std::mem::take(&mut pending_comments);
         }
         if !is_in_zone {
             kept += line;
         } else if content.is_empty() {
-            trailing += line;
+            pending_comments += line;
         } else {
-            trailing.clear();
+            pending_comments.clear();
         }
     }
-    kept + &trailing
+    kept + &pending_comments
 }
 
+/// Returns a zone's UTC offsets in minutes from `start` to `until`, according to this machine's database.
+/// Returns `None` if the zone is unknown.
 fn local_offsets(name: &str, start: UnixMillis, until: UnixMillis) -> Option<ZoneOffsets> {
     let zone = TimeZone::get(name).ok()?;
     let first = timestamp(start);
@@ -96,6 +101,7 @@ fn local_offsets(name: &str, start: UnixMillis, until: UnixMillis) -> Option<Zon
             (offset.seconds() / 60).try_into().ok()?,
         ));
     }
+    // A transition may leave the offset unchanged, for example if it only renames the zone.
     offsets.dedup_by_key(|(_, offset)| *offset);
     Some(ZoneOffsets { name: name.to_owned(), offsets, until })
 }
@@ -142,22 +148,25 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
             timestamp(until).strftime("%Y-%m-%d")
         ));
     }
+
     let zones: BTreeMap<_, _> =
         governance.calendars.values().map(|calendar| (&calendar.zone.name, &calendar.zone)).collect();
-    for (name, signed) in zones.into_iter().filter(|(name, zone)| *name != "UTC" && now < zone.until) {
-        let Some(local) = local_offsets(name, now, signed.until) else {
+    // UTC has no offsets to compare, and neither has a zone whose offsets have already ended.
+    for (name, in_file) in zones.into_iter().filter(|(name, zone)| *name != "UTC" && now < zone.until) {
+        let Some(local) = local_offsets(name, now, in_file.until) else {
             warnings.push(format!(
                 "time zone {name} is unknown on this machine, so its offsets were not checked"
             ));
             continue;
         };
-        let changes = local.offsets.iter().chain(&signed.offsets).map(|(from, _)| now.max(*from));
-        if let Some(at) = changes.filter(|at| local.offset_at(*at) != signed.offset_at(*at)).min() {
-            let [file, own] = [signed, &local]
+        // The first difference can only be now, or at a later transition of either side.
+        let changes = local.offsets.iter().chain(&in_file.offsets).map(|(from, _)| now.max(*from));
+        if let Some(at) = changes.filter(|at| local.offset_at(*at) != in_file.offset_at(*at)).min() {
+            let [file_offset, local_offset] = [in_file, &local]
                 .map(|zone| zone.offset_at(at).map_or_else(|| "none".to_owned(), format_offset));
             warnings.push(format!(
-                "time zone {name} has the offset {file} on {} in the policy file, but {own} on this machine; find out \
-                 which is right before you sign",
+                "time zone {name} has the offset {file_offset} on {} in the policy file, but {local_offset} \
+                 on this machine; find out which is right before you sign",
                 timestamp(at).strftime("%Y-%m-%d")
             ));
         }
@@ -178,7 +187,7 @@ pub fn time_zone_ends(governance: &Governance) -> BTreeMap<&str, UnixMillis> {
 /// Describes the current or next `count` periods of a calendar, in its local time.
 #[must_use]
 pub fn next_periods(calendar: &Calendar, now: UnixMillis, count: usize) -> Vec<String> {
-    let local = |time: UnixMillis| {
+    let format_local = |time: UnixMillis| {
         let Some(offset) = calendar.zone.offset_at(time) else { return "the end of its offsets".to_owned() };
         let shifted = UnixMillis::new(time.as_millis().saturating_add_signed(i64::from(offset) * 60_000));
         format!("{} {}", timestamp(shifted).strftime("%a %Y-%m-%d %H:%M"), format_offset(offset))
@@ -186,9 +195,10 @@ pub fn next_periods(calendar: &Calendar, now: UnixMillis, count: usize) -> Vec<S
     let changes = std::iter::successors(Some(now), |time| calendar.next_change(*time, HORIZON));
     let starts = changes.filter(|time| calendar.contains(*time) == Some(true)).take(count);
     let describe = |start| {
-        let end =
-            calendar.next_change(start, HORIZON).map_or_else(|| "more than a year later".to_owned(), local);
-        format!("{} to {end}", if start == now { "now".to_owned() } else { local(start) })
+        let end = calendar
+            .next_change(start, HORIZON)
+            .map_or_else(|| "more than a year later".to_owned(), format_local);
+        format!("{} to {end}", if start == now { "now".to_owned() } else { format_local(start) })
     };
     starts.map(describe).collect()
 }

@@ -28,6 +28,7 @@ pub struct UnmatchedName {
     pub is_near: bool,
 }
 
+/// Returns the exceptions of patterns and templates, and the freezes of calendars, that match no object.
 #[must_use]
 pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<UnmatchedName> {
     let mut objects = BTreeSet::from_iter(genesis.present_targets().map(|(_, target)| &target.id));
@@ -35,39 +36,60 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
         objects.extend(listed);
     }
     let may_be_member = |entry: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(entry));
-    let knows_targets = |entry: &str| !matches!(known, KnownObjects::None) || !may_be_member(entry);
+    // The genesis has every target that an entry could match, unless the members of patterns are unknown.
+    let are_all_targets_known = |entry: &str| !matches!(known, KnownObjects::None) || !may_be_member(entry);
     let mut found = Vec::new();
-    let mut check = |place: String, entry: &str, noun: &str, knows_all: bool| {
+    let mut report_if_unmatched = |location: String, entry: &str, noun: &str, are_all_known: bool| {
         if objects.iter().any(|id| matches_glob(entry, id)) {
             return;
         }
-        // If some objects are unknown, what looks like a typo may be one of them.
-        let near = if knows_all { nearest_target(entry, &objects) } else { other_spelling(entry, &objects) };
-        if knows_all || near.is_some() {
+        // If some objects are unknown, an apparent typo may name one of them. Then the entry is reported only
+        // if it is another spelling of a known object.
+        let near =
+            if are_all_known { nearest_target(entry, &objects) } else { other_spelling(entry, &objects) };
+        if are_all_known || near.is_some() {
             let advice = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-            let text = format!("{place} {entry:?} matches no {noun}{advice}");
+            let text = format!("{location} {entry:?} matches no {noun}{advice}");
             found.push(UnmatchedName { text, is_near: near.is_some() });
         }
     };
+
     for pattern in genesis.patterns() {
         for entry in &pattern.names.except {
+            // An excepted object never becomes a member, so only the engine's own list can show it.
             let is_listed = matches!(known, KnownObjects::Listed(_));
-            check(format!("pattern {}: the exception", pattern.name()), entry, "object", is_listed);
+            report_if_unmatched(
+                format!("pattern {}: the exception", pattern.name()),
+                entry,
+                "object",
+                is_listed,
+            );
         }
     }
     for policy in genesis.templates().iter().map(|template| &template.policy) {
-        // The report on the coverage has the exceptions among listed targets. A pattern's own are checked above.
-        let is_own = |entry: &&String| {
+        // Skip what is reported elsewhere: `CoverageReport` checks exceptions that can only match listed
+        // targets, and the loop above checks those that a pattern has too.
+        let needs_check = |entry: &&String| {
             may_be_member(entry)
                 && genesis.patterns().iter().all(|pattern| !pattern.names.except.contains(*entry))
         };
-        for entry in policy.for_each.iter().flat_map(|each| &each.except).filter(is_own) {
-            check(format!("policy {}: the exception", policy.name), entry, "target", knows_targets(entry));
+        for entry in policy.for_each.iter().flat_map(|each| &each.except).filter(needs_check) {
+            report_if_unmatched(
+                format!("policy {}: the exception", policy.name),
+                entry,
+                "target",
+                are_all_targets_known(entry),
+            );
         }
     }
     for (name, calendar) in &genesis.governance.calendars {
         for entry in &calendar.freezes {
-            check(format!("calendar {name}: the pattern"), entry, "target", knows_targets(entry));
+            report_if_unmatched(
+                format!("calendar {name}: the pattern"),
+                entry,
+                "target",
+                are_all_targets_known(entry),
+            );
         }
     }
     found
@@ -81,7 +103,7 @@ pub fn nearest_target<'a>(name: &str, objects: &BTreeSet<&'a TargetId>) -> Optio
 
 /// Returns an object that would match, but for case, punctuation or a digest. Metrics spell names in that way.
 fn other_spelling<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&'a TargetId> {
-    // A long name is cut short.
+    // A long name is truncated in its target ID, so first look up the ID that this name would get.
     let shortened = entry.split_once('/').map(|(engine, rest)| object_target_id(engine, &[rest.to_owned()]));
     if let Some(id) = shortened.and_then(|id| objects.get(&id).copied()) {
         return Some(id);
@@ -93,20 +115,21 @@ fn other_spelling<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&
 /// Returns an object of the same kind with a similar last segment, or one with the same last segment.
 fn typo<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&'a TargetId> {
     let split = |name: &'a str| name.rsplit_once('/').unwrap_or(("", name));
-    let (base, name) = entry.rsplit_once('/').unwrap_or(("", entry));
-    let siblings = objects.iter().map(|id| split(id.as_str())).filter(|(own, _)| *own == base);
+    let (prefix, name) = entry.rsplit_once('/').unwrap_or(("", entry));
+    let siblings = objects.iter().map(|id| split(id.as_str())).filter(|(own, _)| *own == prefix);
     // Any two very short names are within the distance of a typo.
     let near = closest_name(name, siblings.map(|(_, name)| name).filter(|other| other.len() > 3));
     let is_meant = |id: &&'a TargetId| {
-        let (its_base, its_name) = split(id.as_str());
+        let (its_prefix, its_name) = split(id.as_str());
         match near {
-            Some(near) => its_base == base && its_name == near,
+            Some(near) => its_prefix == prefix && its_name == near,
             None => its_name == name,
         }
     };
     objects.iter().copied().find(is_meant)
 }
 
+/// Reduces a name to lower-case letters, digits, `/` and `*`, without the digest that a changed name ends in.
 fn simplify(name: &str) -> String {
     let is_digest =
         |end: &str| end.len() == DIGEST_LENGTH && end.bytes().all(|byte| byte.is_ascii_hexdigit());

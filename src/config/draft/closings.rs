@@ -40,6 +40,7 @@ impl ClosingEntry {
         self.replica != closing.vote.voter.to_string() && self.decode_and_verify(epoch).is_ok()
     }
 
+    /// Decodes the statement and verifies it against the committee of `before`, the epoch that it closes.
     fn decode_and_verify(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
         let Self { replica, height: _, proof } = self;
         let epoch = before.committee().epoch();
@@ -47,14 +48,16 @@ impl ClosingEntry {
         let bytes = BASE64_STANDARD.decode(proof).map_err(|_| refused())?;
         let closing: ClosingStatement = borsh::from_slice(&bytes).map_err(|_| refused())?;
         let committee = before.committee();
-        // Only replicas can compute the first block of an epoch that started through consensus.
-        let is_unprovable =
+        // Without a committed block, the checkpoint names the epoch's first block. If the epoch started
+        // through consensus, only replicas can compute that block, so only the signature is verified here.
+        let is_checkpoint_unverifiable =
             !has_block(&closing.vote.checkpoint) && committee.origin().is_none() && epoch > Epoch::new(1);
-        let is_valid = if is_unprovable {
+        let is_valid = if is_checkpoint_unverifiable {
             closing.vote.clone().verify(committee).is_ok()
         } else {
             closing.clone().verify(committee).is_ok()
         };
+        // The readable `replica` and `height` must match the signed statement.
         if is_valid && *self == Self::from_statement(&closing) { Ok(closing) } else { Err(refused()) }
     }
 }
@@ -143,23 +146,31 @@ pub(super) fn find_recovery_point(
             return Err(error.into());
         }
     }
+
     let checkpoints = closings.iter().map(|closing| closing.vote.checkpoint);
-    let Some(newest) = checkpoints.max_by_key(|checkpoint| (has_block(checkpoint), checkpoint.height)) else {
+    // A committed block outranks any height without one, because no quorum has signed such a height.
+    let Some(latest_checkpoint) =
+        checkpoints.max_by_key(|checkpoint| (has_block(checkpoint), checkpoint.height))
+    else {
         return Ok(None);
     };
     let committee = before.committee();
     let stays = |key: &PublicKey| next.iter().any(|replica| replica.keyid == key.id());
-    let open = replicas_still_open(closed, before, next);
-    if open.len() >= committee.size().quorum() {
-        return Err(
-            DraftRecoveryError::CouldGoOn { replicas: open.join(", "), epoch: committee.epoch() }.into()
-        );
+    // A quorum of open replicas could commit more blocks, which the next epoch would lose.
+    let still_open = replicas_still_open(closed, before, next);
+    if still_open.len() >= committee.size().quorum() {
+        return Err(DraftRecoveryError::CouldGoOn {
+            replicas: still_open.join(", "),
+            epoch: committee.epoch(),
+        }
+        .into());
     }
-    let mut holders = closings.iter().filter(|closing| closing.vote.checkpoint == newest);
+    // The next committee must fetch the state from one of its own replicas.
+    let mut holders = closings.iter().filter(|closing| closing.vote.checkpoint == latest_checkpoint);
     if !holders.any(|closing| committee.key(closing.vote.voter).is_some_and(stays)) {
-        return Err(DraftRecoveryError::NobodyStays(newest.height).into());
+        return Err(DraftRecoveryError::NobodyStays(latest_checkpoint.height).into());
     }
-    let Checkpoint { height, state, .. } = newest;
+    let Checkpoint { height, state, .. } = latest_checkpoint;
     Ok(Some(RecoveryPoint {
         height,
         state: state.root(),

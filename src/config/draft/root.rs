@@ -37,6 +37,8 @@ impl Draft {
             ));
         }
         let DraftMembers { owners, mut replicas, operators } = self.verify_members(None)?;
+        // A first root has peer addresses only together with API addresses. Otherwise, the replicas'
+        // configuration files provide them.
         for replica in &mut replicas {
             if replica.api.is_none() {
                 replica.address = None;
@@ -44,6 +46,7 @@ impl Draft {
         }
         let root = Root {
             v: 1,
+            // A first root has no cluster ID or predecessor to name.
             cluster: Digest::ZERO,
             epoch: Epoch::new(1),
             owner_threshold: self.signature_threshold(&owners)?,
@@ -70,6 +73,7 @@ impl Draft {
         let committee = before.committee();
         let DraftMembers { owners, replicas, operators } = self.verify_members(Some(in_force))?;
         let rules = self.rules.unwrap_or_else(|| Self::default_rules_version(in_force.known_rules()));
+        // Reject a rules version that this release does not support.
         Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
@@ -119,15 +123,17 @@ impl Draft {
         let mut owners = Vec::new();
         let mut replicas = Vec::new();
         let mut operators = Vec::new();
-        let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
-        for DraftParty { name: party, owner, replicas: own, operators: acting } in &self.parties {
+        let verify = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
+        for DraftParty { name: party, owner, replicas: party_replicas, operators: party_operators } in
+            &self.parties
+        {
             let owner = owner
                 .as_ref()
                 .ok_or_else(|| missing_part_error(format!("party {party} has no owner key")))?;
-            proven(party, KeyRole::Owner, owner)?;
+            verify(party, KeyRole::Owner, owner)?;
             owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
-            for replica in own {
-                let key = proven(party, KeyRole::Replica, replica)?;
+            for replica in party_replicas {
+                let key = verify(party, KeyRole::Replica, replica)?;
                 if replica.name.is_empty() {
                     return Err(missing_part_error(format!(
                         "a replica of party {party} has no address, because the first root does not \
@@ -142,8 +148,8 @@ impl Draft {
                     api: replica.api.clone(),
                 });
             }
-            for operator in acting {
-                proven(party, KeyRole::Operator, operator)?;
+            for operator in party_operators {
+                verify(party, KeyRole::Operator, operator)?;
                 operators.push(RootOperator {
                     name: operator.name.clone(),
                     ed25519: operator.key,
@@ -152,9 +158,11 @@ impl Draft {
                 });
             }
         }
+
         if replicas.is_empty() {
             return Err(missing_part_error("no party has added a replica"));
         }
+        // Reject an unsupported number of replicas.
         CommitteeSize::new(replicas.len())?;
         let has_api_addresses = replicas.iter().any(|replica| replica.api.is_some());
         if has_api_addresses && let Some(replica) = replicas.iter().find(|replica| replica.api.is_none()) {
@@ -180,15 +188,16 @@ impl Draft {
 }
 
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
-fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
-    let mut take = |old: &RootReplica| {
-        let slot = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
-        Some(now.remove(slot))
+fn assign_indexes(before: &[RootReplica], mut unassigned: Vec<RootReplica>) -> Vec<RootReplica> {
+    let mut take_if_remaining = |old: &RootReplica| {
+        let slot = unassigned.iter().position(|replica| replica.ed25519 == old.ed25519)?;
+        Some(unassigned.remove(slot))
     };
-    let mut slots: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
-    let mut new = now.into_iter();
+    let mut slots: Vec<Option<RootReplica>> = before.iter().map(&mut take_if_remaining).collect();
+    let mut new = unassigned.into_iter();
     for free in slots.iter_mut().filter(|slot| slot.is_none()) {
         *free = new.next();
     }
+    // A slot that no new replica filled is dropped, so later replicas move up.
     slots.into_iter().flatten().chain(new).collect()
 }

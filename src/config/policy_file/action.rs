@@ -30,7 +30,7 @@ pub(super) struct KnownTargets<'a> {
 
 impl<'a> KnownTargets<'a> {
     /// Returns the listed targets that an action with this target changes.
-    fn rows_of(self, policy: &Policy, target: &TargetId) -> impl Iterator<Item = &'a FileTarget> {
+    fn listed_targets_of(self, policy: &Policy, target: &TargetId) -> impl Iterator<Item = &'a FileTarget> {
         let matcher = template_of(policy, target).map(ForEach::target_matcher);
         self.rows.iter().filter(move |row| match &matcher {
             Some(covers) => covers(&row.id),
@@ -43,16 +43,17 @@ impl<'a> KnownTargets<'a> {
         let each = template_of(policy, target);
         let patterns =
             self.patterns.iter().filter(|pattern| each.is_some_and(|each| pattern.may_overlap(&each.target)));
-        let of_rows = self.rows_of(policy, target).map(|row| row.cooldown);
+        let of_rows = self.listed_targets_of(policy, target).map(|row| row.cooldown);
         of_rows.chain(patterns.map(|pattern| pattern.cooldown)).min().unwrap_or(Millis::ZERO)
     }
 
     /// Sets `if_worse = "keep"` if the policy adds capacity, and returns whether it does.
     pub(super) fn keep_added_capacity(self, policy: &mut Policy) -> bool {
+        // A template is judged by its first listed target. One that covers only a pattern has none.
         let kind = policy
             .action
             .as_ref()
-            .and_then(|action| self.rows_of(policy, &action.target).next())
+            .and_then(|action| self.listed_targets_of(policy, &action.target).next())
             .map(|row| &row.kind);
         let adds = adds_capacity(policy, kind);
         if adds && let Some(action) = &mut policy.action {
@@ -75,28 +76,33 @@ pub(super) fn check_then_clause(
     parameters: &Parameters,
     source: ConfigText<'_>,
 ) -> Result<PolicyAction, ConfigError> {
-    let whole = then.span();
+    let table_span = then.span();
     let then = then.into_inner();
-    let named = then.target.as_ref().map(|id| find_target(id, targets.rows, source)).transpose()?;
-    let error_span = then.target.as_ref().map_or(whole.clone(), Spanned::span);
-    if named.is_none() && policy.for_each.is_none() {
-        return Err(source.error(whole, "missing field `target`"));
+    let named_target = then.target.as_ref().map(|id| find_target(id, targets.rows, source)).transpose()?;
+    let error_span = then.target.as_ref().map_or(table_span.clone(), Spanned::span);
+    if named_target.is_none() && policy.for_each.is_none() {
+        return Err(source.error(table_span, "missing field `target`"));
     }
-    let (change, span) = check_change(&then, whole, source)?;
+
+    let (change, span) = check_change(&then, table_span, source)?;
     let sets_bound = then.min.is_some() || then.max.is_some();
     let sets_direction = then.up.is_some() || then.down.is_some();
+    // A bound is stored as a fixed size with one direction disabled, so it conflicts with `up` and `down`.
     if sets_bound && (policy.calendar_condition().is_none() || sets_direction || then.risk != Risk::Low) {
         let message = "`min` and `max` need a calendar as the condition, as in `when = { during = \"office\" }`, a low \
              risk, and no `up` or `down`";
         return Err(source.error(span, message));
     }
-    let (target, kind) = named.unwrap_or_else(|| placeholder_target(change, &then));
+    // A template that names no target acts on each target that it covers.
+    let (target, kind) = named_target.unwrap_or_else(|| placeholder_target(change, &then));
     if let Some(message) = change_error(change, &then, &target, &kind) {
         return Err(source.error(span, message));
     }
+
     let approvals = trust::check_approvals(&then, source)?;
     let expiry =
         then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
+    // A plan must not expire while it may still be waiting for approvals or to be logged.
     if !(parameters.activation_limit.plus(approvals.within)..=MAX_PLAN_LIFETIME).contains(&expiry) {
         let error_span = then.expiry.as_ref().map_or(error_span, Spanned::span);
         let limit = format_duration(parameters.activation_limit);
@@ -110,6 +116,7 @@ pub(super) fn check_then_clause(
         let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
         return Err(source.error(error_span, message));
     }
+
     let cooldown = match &then.cooldown {
         Some(cooldown) => check_cooldown(cooldown, source)?,
         None => targets.cooldown(policy, &target),
@@ -117,13 +124,14 @@ pub(super) fn check_then_clause(
     // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
     // it expires.
     let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
-    // A count over a period then needs that whole period to drop the events from before the plan.
+    // If the policy counts events over a period, those from before the plan take that long to age out.
     let default_within = default_within.plus(policy.summed_period().unwrap_or(Millis::ZERO));
     let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
     if verify_within == Millis::ZERO {
         let error_span = then.verify_within.as_ref().map_or(error_span, Spanned::span);
         return Err(source.error(error_span, "verify_within must be more than 0"));
     }
+
     let controls = controls::check_controls(&then, change, &kind, source)?;
     let controls = PolicyControls { approvals, ..controls };
     Ok(PolicyAction {
@@ -161,6 +169,7 @@ fn find_target(
 /// Returns a placeholder target that stands for all targets of a policy template. Each instance is checked
 /// against its real target later, when the genesis is built.
 fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetKind) {
+    // `add` and `set` need a number, but parse to the same actions as the keys for pools.
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
     } else {
@@ -171,24 +180,26 @@ fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetK
     (TargetId::new(ForEach::OWN_TARGET).expect("a valid name"), kind)
 }
 
+/// Returns the one change that `then` specifies, and the location of its key.
 fn check_change(
     then: &ThenText,
-    whole: Range<usize>,
+    table_span: Range<usize>,
     source: ConfigText<'_>,
 ) -> Result<(ActionKind, Range<usize>), ConfigError> {
-    let amount = |add: &Option<Spanned<i32>>| {
+    let add_change = |add: &Option<Spanned<i32>>| {
         add.as_ref().map(|amount| (ActionKind::AddSlots(*amount.get_ref()), amount.span()))
     };
-    let value = |set: &Option<Spanned<u32>>| {
+    let set_change = |set: &Option<Spanned<u32>>| {
         set.as_ref().map(|value| (ActionKind::SetSlots(*value.get_ref()), value.span()))
     };
     let changes = [
-        amount(&then.add_slots),
-        value(&then.set_slots),
-        amount(&then.add),
-        value(&then.set),
-        value(&then.min),
-        value(&then.max),
+        add_change(&then.add_slots),
+        set_change(&then.set_slots),
+        add_change(&then.add),
+        set_change(&then.set),
+        // A bound is a fixed size. `check_controls` disables one direction to make it a minimum or maximum.
+        set_change(&then.min),
+        set_change(&then.max),
         parse_true_flag(then.pause.as_ref(), ActionKind::Pause, source)?,
         parse_true_flag(then.resume.as_ref(), ActionKind::Resume, source)?,
         parse_true_flag(then.retry.as_ref(), ActionKind::Retry, source)?,
@@ -201,7 +212,7 @@ fn check_change(
         let message = "an action needs exactly one of `add_slots`, `set_slots`, `scale = true` (for a pool), `add`, \
              `set` (for a number), `min`, `max` (for either, during a calendar), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
              tasks), `choose` (for a choice) or `notify = true` (for a notification target)";
-        return Err(source.error(whole, message));
+        return Err(source.error(table_span, message));
     };
     match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
         None => Ok((change, span)),
@@ -212,6 +223,7 @@ fn check_change(
 
 /// Returns the reason why the change cannot be applied to this target, if there is one.
 fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &TargetKind) -> Option<String> {
+    // Pools and numbers share their `ActionKind`s, so only the key shows which of them was meant.
     let is_pool_key = then.add_slots.is_some() || then.set_slots.is_some();
     let is_number_key = then.add.is_some() || then.set.is_some();
     match (change, kind) {
@@ -246,6 +258,7 @@ fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &Targe
         {
             Some("a retry or a notification cannot be rolled back: on_stale must be \"hold\"".to_owned())
         }
+        // These are the valid combinations. Any other gets a hint at the keys for its kind of target.
         (
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
             TargetKind::Pool { .. } | TargetKind::Number { .. },

@@ -33,6 +33,7 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     let action = policy.action.as_ref()?;
     let is_goal = matches!(policy.condition, Condition::Goal(_));
     let can_shrink = is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_));
+    // A calendar's bound is meant to limit other policies, and a policy in shadow mode changes nothing.
     let removes_slots = can_shrink
         && action.controls.down.way == DirectionState::Open
         && policy.calendar_bound().is_none()
@@ -40,9 +41,11 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     if !removes_slots {
         return None;
     }
-    // Two goals get one warning.
+    // If both policies are goals, only the one whose name sorts first reports the pair. This also keeps a
+    // goal from being its own rival.
     let is_rival = |other: &Policy| {
-        !(is_goal && matches!(other.condition, Condition::Goal(_)) && other.name <= policy.name)
+        let are_both_goals = is_goal && matches!(other.condition, Condition::Goal(_));
+        !are_both_goals || other.name > policy.name
     };
     let sizes_the_pool = |other: &&Policy| {
         let scales = other.action.as_ref().is_some_and(|action| {
@@ -64,30 +67,37 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     })
 }
 
-/// Warns about a goal whose gauges select a pool that its `completions` do not select. Without a count of arrivals, no
-/// reading can show that this counter includes the jobs of other pools.
+/// Warns about a goal whose `backlog` and `running` gauges select one pool, while its `completions` counter
+/// may include the jobs of other pools.
 pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
     let Condition::Goal(goal) = &policy.condition else { return None };
+    // With a count of arrivals, the readings themselves can reveal the mismatch at run time.
     if goal.counts_arrivals {
         return None;
     }
-    let finished = &goal.completions.as_ref()?.selector;
-    let waiting = &goal.backlog.selector;
+    let completions = &goal.completions.as_ref()?.selector;
+    let backlog = &goal.backlog.selector;
     let running = &goal.running.as_ref()?.selector;
-    // A source or a label of its own may select the same jobs, as a DAG's name does for its pool.
-    let has_own_source = finished.source.is_some() && finished.source != waiting.source;
-    let has_own_label = finished.attributes.keys().any(|label| {
-        !waiting.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
+    // The counter may select the same jobs in another way, for example by the DAG that uses the pool. `state`
+    // and `status` do not count, because they select an outcome.
+    let has_own_source = completions.source.is_some() && completions.source != backlog.source;
+    let has_own_label = completions.attributes.keys().any(|label| {
+        !backlog.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
     });
     let has_own_filter = has_own_source || has_own_label;
-    let is_lacking = |label: &&String| {
-        let value = waiting.attributes.get(*label);
+    let is_missing_from_completions = |label: &&String| {
+        let value = backlog.attributes.get(*label);
         // Labels that differ between the two gauges select a state, and not a pool.
-        value == running.attributes.get(*label)
-            && finished.attributes.get(*label).map_or(!has_own_filter, |own| Some(own) != value)
+        if value != running.attributes.get(*label) {
+            return false;
+        }
+        match completions.attributes.get(*label) {
+            Some(own) => Some(own) != value,
+            None => !has_own_filter,
+        }
     };
-    let lacks_source = waiting.source.is_some() && finished.source.is_none() && !has_own_filter;
-    let label = match waiting.attributes.keys().find(is_lacking) {
+    let lacks_source = backlog.source.is_some() && completions.source.is_none() && !has_own_filter;
+    let label = match backlog.attributes.keys().find(is_missing_from_completions) {
         Some(label) => label.as_str(),
         None if lacks_source => "source",
         None => return None,
@@ -127,6 +137,7 @@ pub(super) fn may_share_a_target(one: &Policy, other: &Policy) -> bool {
 
 /// Returns whether two templates may cover the same target, judging by the text before their first `*`.
 fn patterns_may_overlap(one: &Policy, other: &Policy) -> bool {
+    // A template that excludes the other's whole pattern shares no target with it.
     if let (Some(one), Some(other)) = (&one.for_each, &other.for_each)
         && (one.except.contains(&other.target) || other.except.contains(&one.target))
     {
@@ -145,10 +156,12 @@ fn literal_prefix(policy: &Policy) -> &str {
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
 /// triggers every instance in the same window.
 fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> Option<String> {
+    // If the template covers only the members of one pattern, that pattern's `max_changing` is the limit.
     let has_pattern_limit = policy.for_each.as_ref().is_some_and(|each| {
         let covers = each.target_matcher();
         genesis.pattern(&each.target).is_some() && !genesis.signed_targets().iter().any(|row| covers(&row.id))
     });
+    // A pause cap is a limit too. Notifications and calendar bounds are meant to reach every target.
     let changes_all = policy.acts_on_each_target()
         && !has_pattern_limit
         && !policy.has_pause_cap(genesis.rules)
@@ -184,13 +197,16 @@ pub(super) fn cron_job_note(policy: &Policy) -> Option<String> {
     })
 }
 
-/// Warns about a policy that can act on a false reading, which no veto can tell from a true one (ADR 0028).
+/// Warns about a policy whose condition a known measurement artifact can trigger. Replicas cannot distinguish
+/// such a reading from a true one (ADR 0028).
 pub(super) fn false_reading_note(policy: &Policy) -> Option<String> {
     let action = policy.action.as_ref()?;
+    // A notification changes nothing, and a witness must confirm the symptom from other data.
     if action.change == ActionKind::Notify || !action.witnesses.is_empty() {
         return None;
     }
-    let is_instant = policy.over.is_none() && policy.calendar_condition().is_none();
+    // A period (`over`) smooths out the artifact, and a calendar reads no metrics.
+    let reads_single_window = policy.over.is_none() && policy.calendar_condition().is_none();
     let risk = if let Condition::Threshold { side: ThresholdSide::Below, hold: Millis::ZERO, .. } =
         policy.condition
         && policy.indicator.statistic == Statistic::Increase
@@ -205,7 +221,7 @@ pub(super) fn false_reading_note(policy: &Policy) -> Option<String> {
     } else {
         return None;
     };
-    is_instant.then(|| format!("policy {} can act wrongly when {risk}", policy.name))
+    reads_single_window.then(|| format!("policy {} can act wrongly when {risk}", policy.name))
 }
 
 /// Warns that a witness also guards a fallback. Otherwise one source could cause a plan by falling silent.
@@ -217,10 +233,11 @@ fn fallback_note(name: &str, action: &PolicyAction) -> Option<String> {
     ))
 }
 
+/// Returns a note if the policy never acts: its direction of change is disabled, or it is in shadow mode.
 fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
     let up = action.controls.up.way;
     let down = action.controls.down.way;
-    let is_paused = match (action.change, up, down) {
+    let is_direction_disabled = match (action.change, up, down) {
         (ActionKind::AddSlots(slots), DirectionState::Paused, _) if slots > 0 => true,
         (ActionKind::AddSlots(slots), _, DirectionState::Paused) if slots < 0 => true,
         (_, DirectionState::Paused, DirectionState::Paused) => true,
@@ -228,7 +245,7 @@ fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
             false
         }
     };
-    match (is_paused, action.controls.mode) {
+    match (is_direction_disabled, action.controls.mode) {
         (true, PolicyMode::Act | PolicyMode::Shadow) => Some(format!(
             "policy {name} never acts: `up = false` or `down = false` disables the direction in which \
                  it would change its target"
@@ -241,19 +258,21 @@ fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
     }
 }
 
-/// Returns whether a policy's plans add capacity for a load, and would be evaluated by that load. `kind` is that of its
-/// target, or of one of a template's.
+/// Returns whether a policy's plans add capacity, and are then judged by their effect on the symptom. `kind`
+/// is the kind of its target (any one, for a template), or `None` if no such target is listed.
 pub(super) fn adds_capacity(policy: &Policy, kind: Option<&TargetKind>) -> bool {
     let adds = match (policy.action.as_ref().map(|action| action.change), kind) {
+        // Raising a number does not always add capacity: it may be a rate limit.
         (Some(ActionKind::AddSlots(1..)), _) => kind.is_none_or(|kind| policy.regards_as_capacity(kind)),
+        // A fixed size counts as an increase if it exceeds the pool's initial size.
         (Some(ActionKind::SetSlots(slots)), Some(TargetKind::Pool { initial, .. })) => slots > *initial,
         (_, _) => false,
     };
     adds && policy.evaluates_plan_effects()
 }
 
-/// Returns the warnings that depend on a cluster's rules: about a policy that would roll back the capacity that it added
-/// whenever the load keeps growing, and about a calendar's bound that binds no other policy.
+/// Returns the warnings that depend on a cluster's rules version: a policy that would roll back added
+/// capacity whenever the load keeps growing, or a calendar's bound that other policies can undo.
 #[must_use]
 pub fn warnings_under_rules(genesis: &Genesis) -> Vec<String> {
     let weak_bound = |policy: &Policy| {
@@ -271,10 +290,12 @@ pub fn warnings_under_rules(genesis: &Genesis) -> Vec<String> {
         .collect()
 }
 
+/// Warns about a policy that adds capacity, and rolls it back if the symptom gets worse.
 fn rollback_note(policy: &Policy, genesis: &Genesis) -> Option<String> {
     let action = policy.action.as_ref().filter(|action| action.controls.if_worse == IfWorse::Rollback)?;
     let template = genesis.templates().iter().find(|template| template.policy.name == policy.name);
     let first_of_template = || genesis.targets.get(*template?.targets.first()?);
+    // A template's action names no real target, so its first target supplies the kind.
     let target = genesis.target(&action.target).or_else(first_of_template);
     adds_capacity(policy, target.map(|target| &target.kind)).then(|| {
         format!(
@@ -289,22 +310,25 @@ fn rollback_note(policy: &Policy, genesis: &Genesis) -> Option<String> {
 /// model sees less load and removes pool slots, and then the load returns.
 fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
+    // The cycle needs a capacity model that may remove slots.
     if !is_model || action.controls.down.way == DirectionState::Paused {
         return None;
     }
-    let read = |policy: &Policy| -> Vec<Indicator> {
+    let inputs_of = |policy: &Policy| -> Vec<Indicator> {
         std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators()).cloned().collect()
     };
-    let own = read(policy);
-    let acts_elsewhere = |other: &&Policy| {
+    let own_inputs = inputs_of(policy);
+    let changes_another_target = |other: &&Policy| {
         let action_of = other.action.as_ref();
         action_of.is_some_and(|other| other.target != action.target && other.change != ActionKind::Notify)
     };
-    all.iter().filter(acts_elsewhere).find_map(|other| {
-        let both = read(other).into_iter().find(|one| own.iter().any(|own| own.selector == one.selector))?;
+    all.iter().filter(changes_another_target).find_map(|other| {
+        let shared_input = inputs_of(other)
+            .into_iter()
+            .find(|one| own_inputs.iter().any(|own| own.selector == one.selector))?;
         let name = &policy.name;
         let other = &other.name;
-        let series = both.selector.name;
+        let series = shared_input.selector.name;
         Some(format!(
             "policies {name} and {other} both read {series} and may oscillate: when {other} reduces \
              the load, {name} removes slots, and the load returns; replace both with a `goal` that has \

@@ -55,32 +55,32 @@ pub(super) struct ZoneText {
     offsets: Vec<Spanned<String>>,
 }
 
+/// Validates the calendars and returns them by name, each with the offsets of its time zone from `zones`.
 pub(super) fn check_calendars(
     calendars: &[CalendarText],
     zones: &[ZoneText],
     source: ConfigText<'_>,
 ) -> Result<BTreeMap<String, Calendar>, ConfigError> {
-    let mut known = BTreeMap::from([("UTC", ZoneOffsets::utc())]);
+    let mut offsets_by_zone = BTreeMap::from([("UTC", ZoneOffsets::utc())]);
     for ZoneText { name, until, offsets } in zones {
-        let expected = "write the offsets again with `quorate policy zones FILE`";
-        let offsets = offsets
-            .iter()
-            .map(|text| parse(text, parse_offset, expected, source))
-            .collect::<Result<_, _>>()?;
+        let hint = "write the offsets again with `quorate policy zones FILE`";
+        let offsets =
+            offsets.iter().map(|text| parse(text, parse_offset, hint, source)).collect::<Result<_, _>>()?;
         let zone = ZoneOffsets {
             name: name.get_ref().clone(),
             offsets,
-            until: parse(until, parse_instant, expected, source)?,
+            until: parse(until, parse_instant, hint, source)?,
         };
-        if known.insert(name.get_ref(), zone).is_some() {
+        if offsets_by_zone.insert(name.get_ref(), zone).is_some() {
             return Err(
                 source.error(name.span(), "this time zone appears twice, or is UTC, which needs no table")
             );
         }
     }
+
     let mut checked = BTreeMap::new();
     for CalendarText { name, time_zone, weekly, once, freezes } in calendars {
-        let Some(zone) = known.get(time_zone.get_ref().as_str()).cloned() else {
+        let Some(zone) = offsets_by_zone.get(time_zone.get_ref().as_str()).cloned() else {
             let message = format!(
                 "the file has no offsets for this time zone; add them with `quorate policy zones {}`",
                 source.file
@@ -100,7 +100,7 @@ pub(super) fn check_calendars(
     Ok(checked)
 }
 
-/// Returns a warning for each calendar whose valid periods or time zone rarely mean what they say.
+/// Returns a warning for each calendar with a period or time zone that is valid but probably a mistake.
 pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl Iterator<Item = String> {
     let mut warnings = Vec::new();
     for (name, calendar) in calendars {
@@ -108,6 +108,7 @@ pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl 
         let one_off_ends =
             calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
         let mut ends = calendar.weekly.iter().map(|period| period.to).chain(one_off_ends);
+        // A period excludes its end, so an end such as 23:59 was probably meant to be the full hour.
         if let Some(end) = ends.find(|end| end % 60 == 59) {
             let written = format_minutes(end);
             let meant = format_minutes(end + 1);
@@ -123,6 +124,7 @@ pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl 
     warnings.into_iter()
 }
 
+/// Returns an explanation if the time zone does not behave as its name suggests.
 fn zone_surprise(zone: &str) -> Option<&'static str> {
     match zone.to_ascii_uppercase().as_str() {
         "EST" => Some(
@@ -155,6 +157,7 @@ fn check_weekly(
     WeeklyText { days, from, to }: &WeeklyText,
     source: ConfigText<'_>,
 ) -> Result<WeeklyPeriod, ConfigError> {
+    // Each day of the week has one bit. A period without `days` applies every day.
     let mut bits = if days.is_some() { 0 } else { 0b111_1111 };
     for text in days.iter().flatten() {
         bits |= parse(
@@ -185,6 +188,7 @@ fn parse_days(text: &str) -> Option<u8> {
 /// Parses `HH:MM` into minutes since midnight. The latest time is `24:00`.
 fn parse_time_of_day(text: &str) -> Option<u16> {
     let (hours, minutes) = text.split_once(':')?;
+    // Integer parsing alone would accept `9:5` and `+9:00`.
     if minutes.len() != 2 || hours.starts_with('+') {
         return None;
     }
@@ -194,24 +198,33 @@ fn parse_time_of_day(text: &str) -> Option<u16> {
     (minutes < 60 && total <= MINUTES_PER_DAY).then_some(total)
 }
 
+/// Returns the start and end of a one-off period, in local minutes since 1970.
 fn check_once(OnceText { from, to }: &OnceText, source: ConfigText<'_>) -> Result<(u64, u64), ConfigError> {
-    let minute = |value: &Spanned<toml::Value>, is_end: bool| {
+    let minute = |value: &Spanned<toml::Value>, edge: PeriodEdge| {
+        // The value is a string or an unquoted TOML date.
         let text = value.get_ref().as_str().map_or_else(|| value.get_ref().to_string(), str::to_owned);
-        parse_local_minute(&text, is_end).ok_or_else(|| {
+        parse_local_minute(&text, edge).ok_or_else(|| {
             let message = "use a date such as \"2027-12-20\", or a local time such as \"2027-12-20 18:00\", without an offset";
             source.error(value.span(), message)
         })
     };
-    Ok((minute(from, false)?, minute(to, true)?))
+    Ok((minute(from, PeriodEdge::Start)?, minute(to, PeriodEdge::End)?))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PeriodEdge {
+    Start,
+    End,
 }
 
 /// Parses a local time into minutes since 1970. A date without a time means the whole day.
-fn parse_local_minute(text: &str, is_end: bool) -> Option<u64> {
+fn parse_local_minute(text: &str, edge: PeriodEdge) -> Option<u64> {
     let (date, time) = text.split_once([' ', 'T']).map_or((text, None), |(date, time)| (date, Some(time)));
     let midnight = Offset::UTC.to_timestamp(DateTime::from(date.parse::<Date>().ok()?)).ok()?;
     let minutes = match time {
+        // An unquoted TOML time has seconds, which are accepted if they are zero.
         Some(time) => parse_time_of_day(time).or_else(|| parse_time_of_day(time.strip_suffix(":00")?))?,
-        None if is_end => MINUTES_PER_DAY,
+        None if edge == PeriodEdge::End => MINUTES_PER_DAY,
         None => 0,
     };
     let moment = midnight.checked_add(SignedDuration::from_mins(minutes.into())).ok()?;

@@ -54,24 +54,30 @@ impl<'a> CandidateValidator<'a> {
     /// Returns the reason why a discovered resource cannot be added as a target, or `None` if it can be
     /// added.
     pub(super) fn rejection_reason(&self, candidate: TargetCandidate) -> Option<&'static str> {
-        let TargetCandidate { id, labels: mut own, slots, is_renamed } = candidate;
-        if check_labels(&own).is_err() {
+        let TargetCandidate { id, labels: mut candidate_labels, slots, is_renamed } = candidate;
+        if check_labels(&candidate_labels).is_err() {
             return Some(INVALID_NAME_REASON);
         }
         if self.outline.target(&id).is_some() {
             return Some(DUPLICATE_ID_REASON);
         }
+
         let mut table = self.table.clone();
         if let Some(amount) = table.pool.as_mut().or(table.number.as_mut()) {
             amount.get_mut().initial = slots;
         }
+        // The error is not shown, so it needs no file name or text.
         let Ok(kind) = table.check_target_kind(ConfigText { file: "", text: "" }) else {
+            // Without a size, the candidate cannot be the cause. The table is, and that is an error in the
+            // file.
             return slots.map(|_| INVALID_SIZE_REASON);
         };
+
         if self.outline.templates().is_empty() {
             return None;
         }
-        table.labels.append(&mut own);
+        table.labels.append(&mut candidate_labels);
+        // Check the candidate against the templates. Its mode, rate limits, owner and agent are placeholders.
         let target = Target {
             id,
             kind,
@@ -83,8 +89,10 @@ impl<'a> CandidateValidator<'a> {
             agent: self.agent,
             seen: Vec::new(),
         };
-        // If a template fails for an ordinary name, it needs a label that the table lacks.
+        // If a target with an unchanged name lacks a label, the table should have supplied it. That is an
+        // error in the file, and no reason to skip the candidate.
         let misfit = self.outline.check_fits_templates(&target).err()?;
-        (is_renamed || !misfit.lacks_label).then_some(INCOMPATIBLE_TEMPLATE_REASON)
+        let is_table_at_fault = misfit.lacks_label && !is_renamed;
+        if is_table_at_fault { None } else { Some(INCOMPATIBLE_TEMPLATE_REASON) }
     }
 }

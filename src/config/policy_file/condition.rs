@@ -22,11 +22,11 @@ use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::Millis;
 
 impl PolicyText {
-    /// Validates the policy's input and condition: either one series with a condition on it, or an expression
-    /// over named inputs.
+    /// Validates the policy's input and condition: a calendar, an expression over named inputs, or a
+    /// condition on one series.
     pub(super) fn check_condition(
         self,
-        whole: Range<usize>,
+        table_span: Range<usize>,
         source: ConfigText<'_>,
     ) -> Result<ParsedCondition, ConfigError> {
         let when = self.when.get_ref();
@@ -53,7 +53,8 @@ impl PolicyText {
             let (indicator, condition) = schedule.to_condition();
             return Ok(ParsedCondition { indicator, condition, offsets: Vec::new() });
         }
-        let Some(expression) = &when.expr else { return self.check_series_condition(whole, source) };
+
+        let Some(expression) = &when.expr else { return self.check_series_condition(table_span, source) };
         if when.has_non_detector_condition() || when.has_detector() {
             let message = "`expr` can only be combined with `for`";
             return Err(source.error(expression.span(), message));
@@ -61,7 +62,7 @@ impl PolicyText {
         if self.series.is_some() || self.statistic.is_some() || self.combine.is_some() {
             let message = "an expression reads the series under [policy.inputs]; remove `series`, `statistic` \
                  and `combine`";
-            return Err(source.error(whole, message));
+            return Err(source.error(table_span, message));
         }
         let hold = when.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
         expression::check_expression(expression, self.inputs, hold, source)
@@ -70,7 +71,7 @@ impl PolicyText {
     /// Validates a condition that is neither a calendar nor an expression.
     fn check_series_condition(
         self,
-        whole: Range<usize>,
+        table_span: Range<usize>,
         source: ConfigText<'_>,
     ) -> Result<ParsedCondition, ConfigError> {
         if let Some(name) = self.inputs.keys().next() {
@@ -78,21 +79,27 @@ impl PolicyText {
             return Err(source.error(name.span(), message));
         }
         let mut when = self.when;
+        // `failing` names its own two counters.
         if let Some(failing) = when.get_mut().failing.take() {
             let has_series = self.series.is_some() || self.statistic.is_some() || self.combine.is_some();
             return failing::check_failing(failing, when.get_ref(), has_series, source);
         }
+        // A goal's `series` counts arrivals and is optional. Without it, the backlog is the policy's
+        // indicator.
         if self.series.is_none()
             && let Some(goal) = when.get_mut().goal.take()
         {
             if self.statistic.is_some() || self.combine.is_some() {
-                return Err(source.error(whole, "a goal without `series` takes no `statistic` or `combine`"));
+                return Err(
+                    source.error(table_span, "a goal without `series` takes no `statistic` or `combine`")
+                );
             }
-            let goal = Box::new(scaling::check_goal(goal, when.get_ref(), false, source)?);
+            let counts_arrivals = false;
+            let goal = Box::new(scaling::check_goal(goal, when.get_ref(), counts_arrivals, source)?);
             let indicator = goal.backlog.clone();
             return Ok(ParsedCondition { indicator, condition: Condition::Goal(goal), offsets: Vec::new() });
         }
-        let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
+        let missing = |key| source.error(table_span.clone(), format!("missing field `{key}`"));
         let indicator = Indicator {
             selector: check_series(self.series.ok_or_else(|| missing("series"))?, source)?,
             statistic: self.statistic.ok_or_else(|| missing("statistic"))?,
@@ -102,13 +109,17 @@ impl PolicyText {
     }
 }
 
+/// Validates the `when` of a policy with a `series`: a goal, a detector, a capacity model, a limit on
+/// silence, or a threshold.
 fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
-    let whole = when.span();
+    let table_span = when.span();
     let mut text = when.into_inner();
     if let Some(goal) = text.goal.take() {
-        return Ok(Condition::Goal(Box::new(scaling::check_goal(goal, &text, true, source)?)));
+        // The policy has a `series`, which for a goal counts the arriving jobs.
+        let counts_arrivals = true;
+        return Ok(Condition::Goal(Box::new(scaling::check_goal(goal, &text, counts_arrivals, source)?)));
     }
-    if let Some(condition) = text.take_detector_condition(whole.clone(), source)? {
+    if let Some(condition) = text.take_detector_condition(table_span.clone(), source)? {
         return Ok(condition);
     }
     if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
@@ -118,7 +129,8 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
              them",
         ));
     }
-    let key = if text.inactive.is_some() { "inactive" } else { "absent" };
+
+    let silence_key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
     let (side, enter) = match (text.above, text.below, silence, text.capacity) {
         (Some(enter), None, None, None) => (ThresholdSide::Above, enter.0),
@@ -131,13 +143,14 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
             return Err(source.error(capacity.span(), message));
         }
         (None, None, Some(absent), None) => {
-            check_no_timing_keys(key, text.until.as_ref(), text.hold.as_ref(), source)?;
+            check_no_timing_keys(silence_key, text.until.as_ref(), text.hold.as_ref(), source)?;
             if text.over.is_some() {
-                let message =
-                    format!("`{key}` takes no `over`; for a fixed duration, write `{key} = \"5m\"`");
+                let message = format!(
+                    "`{silence_key}` takes no `over`; for a fixed duration, write `{silence_key} = \"5m\"`"
+                );
                 return Err(source.error(absent.span(), message));
             }
-            let after_milli_intervals = check_silence_limit(key, absent, source)?;
+            let after_milli_intervals = check_silence_limit(silence_key, absent, source)?;
             return Ok(match text.inactive {
                 Some(_) => Condition::Inactivity { after_milli_intervals },
                 None => Condition::Absence { after_milli_intervals },
@@ -146,26 +159,28 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
         (_, _, _, _) => {
             let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `failing`, `goal`, `capacity`, \
                  `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
-            return Err(source.error(whole, message));
+            return Err(source.error(table_span, message));
         }
     };
+
+    // Only a threshold gets here. Its symptom starts at `enter` and ends at `leave`.
     let Some(until) = &text.until else {
         let message = "`until` is missing: set it to the value at which the symptom ends";
-        return Err(source.error(whole, message));
+        return Err(source.error(table_span, message));
     };
     let leave = until.get_ref().0;
-    let apart = match side {
+    let recovers_on_healthy_side = match side {
         ThresholdSide::Above => leave < enter,
         ThresholdSide::Below => leave > enter,
     };
-    if !apart {
+    if !recovers_on_healthy_side {
         let message =
             "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
         return Err(source.error(until.span(), message));
     }
     if [enter, leave].iter().any(|bound| DecimalValue::from_quantity_exact(*bound, "").is_none()) {
         return Err(
-            source.error(whole, "a threshold has more than 18 digits, the most that a plan can store")
+            source.error(table_span, "a threshold has more than 18 digits, the most that a plan can store")
         );
     }
     let hold = text.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
@@ -193,12 +208,13 @@ fn check_no_timing_keys(
     Ok(())
 }
 
-/// Validates a limit on silence, and returns it in thousandths of an interval. A duration is one interval.
+/// Validates how long a series may be silent, and returns that in thousandths of its sample interval.
 fn check_silence_limit(
     key: &str,
     limit: &Spanned<SilenceLimit>,
     source: ConfigText<'_>,
 ) -> Result<u32, ConfigError> {
+    // A fixed duration is stored as the policy's period, which then counts as exactly one interval.
     let SilenceLimit::Intervals(intervals) = limit.get_ref() else { return Ok(1000) };
     to_thousandths(intervals).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
         let message = format!(

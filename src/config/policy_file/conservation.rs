@@ -20,18 +20,19 @@ use quorate_types::Quantity;
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {
+    /// Converts the table into a policy without an action. The inflow is the policy's indicator.
     pub(super) fn into_policy(
         self,
         parameters: &Parameters,
         source: ConfigText<'_>,
     ) -> Result<Policy, ConfigError> {
         check_policy_name(&self.name, source)?;
-        let term = |TermText { name, attributes }: TermText| {
+        let selector_of = |TermText { name, attributes }: TermText| {
             check_series(SeriesText { name, source: Some(self.source.clone()), attributes }, source)
         };
-        let selector = term(self.inflow)?;
-        let outflow = term(self.outflow)?;
-        let stock = term(self.stock)?;
+        let selector = selector_of(self.inflow)?;
+        let outflow = selector_of(self.outflow)?;
+        let stock = selector_of(self.stock)?;
         let tolerance = self.tolerance.get_ref().0;
         if tolerance < Quantity::ZERO {
             return Err(source.error(self.tolerance.span(), "tolerance must not be below zero"));

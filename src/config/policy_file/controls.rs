@@ -20,7 +20,7 @@ pub(super) fn check_controls(
     kind: &TargetKind,
     source: ConfigText<'_>,
 ) -> Result<PolicyControls, ConfigError> {
-    let of_any_target = PolicyControls {
+    let common_controls = PolicyControls {
         mode: then.mode,
         plans_per_hour: check_plans_per_hour(then.plans_per_hour.as_ref(), source)?,
         changing_milli: then
@@ -37,23 +37,26 @@ pub(super) fn check_controls(
         fallback: then.fallback.as_ref().map(|text| check_fallback(text, kind, source)).transpose()?,
         ..PolicyControls::default()
     };
-    let (TargetKind::Pool { max_step: allowed, .. } | TargetKind::Number { max_step: allowed, .. }) = *kind
+    let (TargetKind::Pool { max_step: target_max_step, .. }
+    | TargetKind::Number { max_step: target_max_step, .. }) = *kind
     else {
         reject_numeric_controls(then, source)?;
-        return Ok(of_any_target);
+        return Ok(common_controls);
     };
-    check_step(then, change, allowed, source)?;
+    check_step(then, change, target_max_step, source)?;
     let max_step = then.max_step.as_ref().map(|own| *own.get_ref());
-    let band = |own: &Option<Spanned<u32>>| {
-        check_dead_band(own.as_ref().or(then.dead_band.as_ref()), max_step.unwrap_or(allowed), source)
+    // A direction's own dead band overrides the one for both directions.
+    let dead_band_or_default = |own: &Option<Spanned<u32>>| {
+        check_dead_band(own.as_ref().or(then.dead_band.as_ref()), max_step.unwrap_or(target_max_step), source)
     };
+    // `max` only ever lowers the target and `min` only raises it, so each disables the other direction.
     Ok(PolicyControls {
         max_step,
         up: DirectionLimits {
             way: if then.max.is_some() { DirectionState::Paused } else { direction_state(then.up.as_ref()) },
             slots_per_hour: check_plans_per_hour(then.up_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.up_after_down.as_ref(), source)?,
-            dead_band: band(&then.up_dead_band)?,
+            dead_band: dead_band_or_default(&then.up_dead_band)?,
         },
         down: DirectionLimits {
             way: if then.min.is_some() {
@@ -63,9 +66,9 @@ pub(super) fn check_controls(
             },
             slots_per_hour: check_plans_per_hour(then.down_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.down_after_up.as_ref(), source)?,
-            dead_band: band(&then.down_dead_band)?,
+            dead_band: dead_band_or_default(&then.down_dead_band)?,
         },
-        ..of_any_target
+        ..common_controls
     })
 }
 
@@ -93,37 +96,39 @@ fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<()
     }
 }
 
+/// Checks that the policy's own `max_step` is within the target's, and allows the policy's change.
 fn check_step(
     then: &ThenText,
     change: ActionKind,
-    allowed: u32,
+    target_max_step: u32,
     source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
-    let Some(own) = &then.max_step else { return Ok(()) };
-    let most = *own.get_ref();
-    if !(1..=allowed).contains(&most) {
-        let message = format!("the policy's max_step must be from 1 to the target's max_step ({allowed})");
-        return Err(source.error(own.span(), message));
+    let Some(written) = &then.max_step else { return Ok(()) };
+    let policy_max_step = *written.get_ref();
+    if !(1..=target_max_step).contains(&policy_max_step) {
+        let message =
+            format!("the policy's max_step must be from 1 to the target's max_step ({target_max_step})");
+        return Err(source.error(written.span(), message));
     }
     if let ActionKind::AddSlots(slots) = change
-        && slots.unsigned_abs() > most
+        && slots.unsigned_abs() > policy_max_step
     {
-        return Err(source.error(own.span(), format!("a step of {slots} is more than max_step allows")));
+        return Err(source.error(written.span(), format!("a step of {slots} is more than max_step allows")));
     }
     Ok(())
 }
 
 fn check_dead_band(
     given: Option<&Spanned<u32>>,
-    most: u32,
+    max_step: u32,
     source: ConfigText<'_>,
 ) -> Result<u32, ConfigError> {
     let Some(given) = given else { return Ok(0) };
     let slots = *given.get_ref();
-    if !(1..=most).contains(&slots) {
+    if !(1..=max_step).contains(&slots) {
         let message = format!(
             "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step \
-                 ({most}), or else the policy could never create a plan"
+                 ({max_step}), or else the policy could never create a plan"
         );
         return Err(source.error(given.span(), message));
     }
@@ -145,14 +150,14 @@ fn check_plans_per_hour(
 
 fn check_delay(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
     let Some(given) = given else { return Ok(Millis::ZERO) };
-    let span = given.get_ref().0;
-    if span > PLAN_HISTORY_RETENTION {
+    let delay = given.get_ref().0;
+    if delay > PLAN_HISTORY_RETENTION {
         return Err(source.error(
             given.span(),
             "the delay must be at most 1h, because the plan history covers only that long",
         ));
     }
-    Ok(span)
+    Ok(delay)
 }
 
 fn direction_state(open: Option<&Spanned<bool>>) -> DirectionState {

@@ -21,6 +21,7 @@ pub(super) fn check_rules(number: &Spanned<u32>, source: ConfigText<'_>) -> Resu
     Rules::from_number(*number.get_ref()).ok_or_else(unknown)
 }
 
+/// Validates the timing parameters. Omitted keys get the defaults for these rules and the window length.
 pub(super) fn check_cycle(
     text: Option<&Spanned<CycleText>>,
     rules: Rules,
@@ -33,16 +34,16 @@ pub(super) fn check_cycle(
     let text = text.get_ref();
     let defaults =
         Parameters::defaults_for_rules(rules, text.window.map_or(DEFAULT_WINDOW, |window| window.0));
-    let or = |given: Option<DurationText>, default| given.map_or(default, |given| given.0);
+    let or_default = |given: Option<DurationText>, default| given.map_or(default, |given| given.0);
     let parameters = Parameters {
         window: defaults.window,
-        grace: or(text.grace, defaults.grace),
-        settle: or(text.settle, defaults.settle),
-        deadline: or(text.deadline, defaults.deadline),
-        activation_limit: or(text.activation_limit, defaults.activation_limit),
-        head_slot: or(text.head_slot, defaults.head_slot),
-        stale_after: or(text.stale_after, defaults.stale_after),
-        longest_hold: or(text.longest_hold, defaults.longest_hold),
+        grace: or_default(text.grace, defaults.grace),
+        settle: or_default(text.settle, defaults.settle),
+        deadline: or_default(text.deadline, defaults.deadline),
+        activation_limit: or_default(text.activation_limit, defaults.activation_limit),
+        head_slot: or_default(text.head_slot, defaults.head_slot),
+        stale_after: or_default(text.stale_after, defaults.stale_after),
+        longest_hold: or_default(text.longest_hold, defaults.longest_hold),
         series_limit: text.series_limit.unwrap_or(defaults.series_limit),
         checkpoint_interval: text.checkpoint_interval.unwrap_or(defaults.checkpoint_interval),
         changing_milli: match &text.changing_at_once {

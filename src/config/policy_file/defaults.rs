@@ -16,7 +16,8 @@ use quorate_documents::{
 };
 use quorate_types::{PublicKey, TargetId};
 
-/// A target or a pattern in force, with its first key. A pattern has the name of its stand-in.
+/// A target or a pattern of the running cluster. `agent` is its first key: the one in the genesis, which
+/// operators may since have replaced. A pattern has a placeholder ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sibling {
     id: TargetId,
@@ -55,7 +56,7 @@ impl FromIterator<Sibling> for Siblings {
 }
 
 /// Returns the value that all siblings have in common.
-fn shared<T: PartialEq>(siblings: &[Sibling], value: impl Fn(&Sibling) -> T) -> Option<T> {
+fn common_value<T: PartialEq>(siblings: &[Sibling], value: impl Fn(&Sibling) -> T) -> Option<T> {
     let first = value(siblings.first()?);
     siblings.iter().all(|sibling| value(sibling) == first).then_some(first)
 }
@@ -71,22 +72,25 @@ struct Entry<'a> {
     siblings: Rc<Siblings>,
 }
 
-/// Returns the key for a new target or pattern, for which the file has the key `written`. Returns `None` if there are
-/// siblings but no key is bound to all of them, or if several could succeed their first key: one may be a standby's.
+/// Chooses the agent key for a new target or pattern. `written` is its key in the file, and `bound` has the
+/// keys that each existing target accepts now. Returns `None` if the siblings leave no clear choice.
 fn current_key(
     written: Option<PublicKey>,
     siblings: &[&Sibling],
     bound: &BTreeMap<TargetId, Vec<PublicKey>>,
 ) -> Option<PublicKey> {
-    let keys = Vec::from_iter(siblings.iter().filter_map(|sibling| bound.get(&sibling.id)));
-    if keys.is_empty() || written.is_some_and(|key| keys.iter().any(|keys| keys.contains(&key))) {
+    let key_lists = Vec::from_iter(siblings.iter().filter_map(|sibling| bound.get(&sibling.id)));
+    // The file's key stands if there is nothing to compare it with, or if a sibling still accepts it.
+    if key_lists.is_empty() || written.is_some_and(|key| key_lists.iter().any(|keys| keys.contains(&key))) {
         return written;
     }
-    let common =
-        Vec::from_iter(keys[0].iter().copied().filter(|key| keys.iter().all(|keys| keys.contains(key))));
+    let common = Vec::from_iter(
+        key_lists[0].iter().copied().filter(|key| key_lists.iter().all(|keys| keys.contains(key))),
+    );
     if let [only] = common[..] {
         return Some(only);
     }
+    // Among several keys, one may be a standby agent's, so only the siblings' first key is a safe choice.
     common.into_iter().find(|key| *key == siblings[0].agent)
 }
 
@@ -120,35 +124,45 @@ impl PolicyFile {
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
     /// or `known`.
     pub fn genesis_with_defaults_from(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
-        let mut own = self.clone();
-        for Entry { owner, agent, known, siblings, .. } in own.entries(known) {
-            // A table's `agent` is the first key of its oldest rows. Rows that were added after a new key have that one.
+        let mut file = self.clone();
+        for Entry { owner, agent, known: existing, siblings, .. } in file.entries(known) {
+            // A table has one `agent`, but a row that was added after a key rotation started with the newer
+            // key. So an existing target ignores a key that it merely shares with its table, and keeps its
+            // own.
             agent.take_if(|key| {
-                known.is_some() && siblings.distinct.iter().any(|sibling| sibling.agent == *key)
+                existing.is_some() && siblings.distinct.iter().any(|sibling| sibling.agent == *key)
             });
-            let sources = known.map_or_else(|| siblings.distinct.clone(), |known| vec![known]);
-            *owner = owner.take().or_else(|| shared(&sources, |sibling| sibling.owner.clone()));
-            *agent = agent.or_else(|| shared(&sources, |sibling| sibling.agent));
+            let donors = existing.map_or_else(|| siblings.distinct.clone(), |existing| vec![existing]);
+            *owner = owner.take().or_else(|| common_value(&donors, |sibling| sibling.owner.clone()));
+            *agent = agent.or_else(|| common_value(&donors, |sibling| sibling.agent));
         }
+
         let mut genesis =
-            own.genesis(&GenesisDefaults { rules: known.rules, ..GenesisDefaults::default() })?;
+            file.genesis(&GenesisDefaults { rules: known.rules, ..GenesisDefaults::default() })?;
         if !self.mentions.cycle {
             genesis.parameters = known.parameters;
+            // `ha_labels` is also a key of `[cycle]`.
             genesis.governance.ha_labels.clone_from(&known.governance.ha_labels);
         }
         if !self.mentions.relays {
             genesis.relays.clone_from(&known.relays);
         }
-        let carried = BTreeSet::from_iter(genesis.relays.iter().flat_map(|relay| &relay.sources));
-        let kept =
-            known.sources.iter().filter(|source| !self.mentions.sources || carried.contains(&source.id));
+
+        // If the file lists sources, an omitted one is removed, unless a relay carries it and so needs its
+        // owner.
+        let relayed_sources = BTreeSet::from_iter(genesis.relays.iter().flat_map(|relay| &relay.sources));
+        let kept = known
+            .sources
+            .iter()
+            .filter(|source| !self.mentions.sources || relayed_sources.contains(&source.id));
         let kept = Vec::from_iter(kept.filter(|source| genesis.source_owner(&source.id).is_none()).cloned());
         genesis.sources.extend(kept);
         genesis.sources.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(genesis)
     }
 
-    /// Returns the targets and patterns' stand-ins in `known` whose bound keys [`Self::with_bound_keys`] needs.
+    /// Returns the IDs of the targets and patterns in `known` whose current agent keys the caller must fetch
+    /// for [`Self::with_bound_keys`].
     #[doc(hidden)]
     #[must_use]
     pub fn key_sources(&self, known: &Genesis) -> BTreeSet<TargetId> {
@@ -160,7 +174,8 @@ impl PolicyFile {
         new.flat_map(|entry| entry.key_sources(&all)).map(|sibling| sibling.id.clone()).collect()
     }
 
-    /// Gives each new target and pattern a key that is bound to its siblings now, in place of their first key.
+    /// Gives each new target and pattern an agent key that its siblings (the existing targets that it joins)
+    /// accept now, because the key in the genesis may have been replaced. `bound` has their current keys.
     ///
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first one whose siblings have no such key in common.
@@ -173,17 +188,19 @@ impl PolicyFile {
         if bound.is_empty() {
             return Ok(self);
         }
-        let all = all_siblings(known);
-        let mut keys = BTreeMap::new();
+        let all_existing = all_siblings(known);
+        // Entries of one group get the same key, so it is computed only once.
+        let mut key_by_group = BTreeMap::new();
         let mut entries = self.entries(known);
         for entry in entries.iter_mut().filter(|entry| entry.needs_bound_keys()) {
-            let key = *keys
+            let key = *key_by_group
                 .entry(entry.group())
-                .or_insert_with(|| current_key(*entry.agent, &entry.key_sources(&all), bound));
+                .or_insert_with(|| current_key(*entry.agent, &entry.key_sources(&all_existing), bound));
             if entry.known.is_none() {
                 *entry.agent = Some(key.ok_or_else(|| IncompleteTarget::Agent(entry.id.clone()))?);
             } else if key != *entry.agent {
-                // The file has a replaced key, so the entry got its successor when it was added.
+                // The file names a replaced key, and this existing entry was added with its successor.
+                // Without a key in the file, the entry keeps the one that it has.
                 *entry.agent = None;
             }
         }
@@ -206,7 +223,8 @@ impl PolicyFile {
         ))
     }
 
-    /// Returns an entry for each target and pattern of the file, with its siblings in `known`.
+    /// Returns an entry for each target and pattern of the file, with its siblings: the targets and patterns
+    /// in `known` from which it can inherit an owner and an agent key.
     fn entries(&mut self, known: &Genesis) -> Vec<Entry<'_>> {
         let mut rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
         for target in &self.targets {
@@ -216,6 +234,7 @@ impl PolicyFile {
             rows.into_iter().map(|(table, rows)| (table, Rc::new(Siblings::from_iter(rows)))),
         );
         let targets = self.targets.iter_mut().map(|target| {
+            // A target's siblings are the existing targets of its table, or else the pattern that covers it.
             let siblings = match known.covering_pattern(&target.id) {
                 Some(pattern) if by_table[&target.table].all.is_empty() => {
                     Rc::new(Siblings::from_iter([pattern.into()]))
@@ -232,10 +251,12 @@ impl PolicyFile {
             }
         });
         let mut entries = Vec::from_iter(targets);
+
         entries.extend(self.patterns.iter_mut().map(|pattern| {
             let existing = known.pattern(pattern.outline.name()).map(Sibling::from);
             let rows = known.present_targets().map(|(_, target)| Sibling::from(target));
             let others = rows.chain(known.patterns().iter().map(Sibling::from));
+            // A pattern's siblings have the same ID prefix, and the same owner if the file names one.
             let is_alike = |other: &Sibling| {
                 base_of(other.id.as_str()) == pattern.outline.base()
                     && pattern.owner.as_ref().is_none_or(|owner| *owner == other.owner)

@@ -17,16 +17,17 @@ use quorate_types::{Millis, Quantity, Sensitivity};
 /// Applies the given sensitivity to a detector. Normal sensitivity is the default and leaves the detector
 /// unchanged.
 fn apply_sensitivity(
-    unusual: DetectorSpec,
+    detector: DetectorSpec,
     sensitivity: Option<Spanned<Sensitivity>>,
     source: ConfigText<'_>,
 ) -> Result<DetectorSpec, ConfigError> {
-    let Some(sensitivity) = sensitivity else { return Ok(unusual) };
+    let Some(sensitivity) = sensitivity else { return Ok(detector) };
     let message = "`sensitivity` applies only to `auto`, `novelty` and `outlier`; this detector has a fixed sensitivity";
-    let tuned = unusual
+    // Check this even for normal sensitivity, so that the key is rejected on any detector that ignores it.
+    let tuned = detector
         .with_sensitivity(*sensitivity.get_ref())
         .ok_or_else(|| source.error(sensitivity.span(), message))?;
-    Ok(if *sensitivity.get_ref() == Sensitivity::Normal { unusual } else { tuned })
+    Ok(if *sensitivity.get_ref() == Sensitivity::Normal { detector } else { tuned })
 }
 
 impl WhenText {
@@ -37,7 +38,7 @@ impl WhenText {
         whole: Range<usize>,
         source: ConfigText<'_>,
     ) -> Result<Option<Condition>, ConfigError> {
-        let beside = |series, statistic| {
+        let second_input = |series, statistic| {
             Ok(Indicator {
                 selector: check_series(series, source)?,
                 statistic,
@@ -63,12 +64,18 @@ impl WhenText {
             (None, Some(burns), None, None) => {
                 let span = burns.span();
                 let BurnsText { objective, of } = burns.into_inner();
-                let share = objective.get_ref().0;
-                if share <= Quantity::ZERO || share >= Quantity::ONE {
+                let success_rate = objective.get_ref().0;
+                if success_rate <= Quantity::ZERO || success_rate >= Quantity::ONE {
                     let message = "`objective` is the target success rate and must be above 0 and below 1";
                     return Err(source.error(objective.span(), message));
                 }
-                (span, DetectorSpec::BurnRate { objective: share, of: beside(of, Statistic::Increase)? })
+                (
+                    span,
+                    DetectorSpec::BurnRate {
+                        objective: success_rate,
+                        of: second_input(of, Statistic::Increase)?,
+                    },
+                )
             }
             (None, None, Some(reaches), None) => {
                 let span = reaches.span();
@@ -77,7 +84,7 @@ impl WhenText {
             }
             (None, None, None, Some(backlog)) => {
                 let span = backlog.span();
-                (span, DetectorSpec::Stall { backlog: beside(backlog.into_inner(), Statistic::Last)? })
+                (span, DetectorSpec::Stall { backlog: second_input(backlog.into_inner(), Statistic::Last)? })
             }
             (Some(_), _, _, _) | (_, Some(_), _, _) | (_, _, Some(_), _) => {
                 return Err(source.error(whole, "a condition can have only one detector"));

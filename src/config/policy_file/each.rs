@@ -41,15 +41,16 @@ pub(super) fn check_targets(
     let mut targets: BTreeMap<TargetId, FileTarget> = BTreeMap::new();
     for (index, table) in tables.into_iter().enumerate() {
         let mut table = table.into_inner();
-        let id = table.id.span();
+        let id_span = table.id.span();
         let rows = match table.each.take() {
             Some(rows) => check_rows(&table, rows.get_ref(), index, source)?,
             None => vec![table.into_file_target(index, source)?],
         };
         for target in rows {
-            let span = target.row.clone().unwrap_or(id.clone());
-            if let Some(twice) = targets.insert(target.id.clone(), target) {
-                return Err(source.error(span, format!("target {} appears twice", twice.id)));
+            // A duplicate is reported at its row, or at the table's `id_span` if the table has no rows.
+            let span = target.row.clone().unwrap_or(id_span.clone());
+            if let Some(duplicate) = targets.insert(target.id.clone(), target) {
+                return Err(source.error(span, format!("target {} appears twice", duplicate.id)));
             }
         }
     }
@@ -67,7 +68,7 @@ struct InvalidRow {
 fn check_rows(
     table: &TargetTableText,
     rows: &[Spanned<RowText>],
-    index: usize,
+    table_index: usize,
     source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
     let mut targets = Vec::new();
@@ -77,27 +78,31 @@ fn check_rows(
         let id = text.id.get_ref().clone();
         // Pass an empty text: computing an error's line number scans the whole text, and every row may have
         // an error.
-        let why = match text.into_file_target(index, ConfigText { text: "", ..source }) {
+        let why = match text.into_file_target(table_index, ConfigText { text: "", ..source }) {
             Ok(mut target) => {
                 let filled = target
                     .seen
                     .iter_mut()
                     .try_for_each(|series| series.fill_placeholders(&target.id, &target.labels));
-                let Err(why) = filled else {
-                    targets.push(FileTarget { row: Some(row.span()), ..target });
-                    continue;
-                };
-                why
+                match filled {
+                    Ok(()) => {
+                        targets.push(FileTarget { row: Some(row.span()), ..target });
+                        continue;
+                    }
+                    Err(why) => why,
+                }
             }
             Err(error) => error.message().to_owned(),
         };
         invalid_rows.push(InvalidRow { id, span: row.span(), why });
     }
+
     let Some(InvalidRow { why, span, .. }) = invalid_rows.first() else { return Ok(targets) };
-    let alike: Vec<&String> = invalid_rows.iter().filter(|row| row.why == *why).map(|row| &row.id).collect();
-    let count = alike.len();
+    let ids_with_same_error: Vec<&String> =
+        invalid_rows.iter().filter(|row| row.why == *why).map(|row| &row.id).collect();
+    let count = ids_with_same_error.len();
     let all = rows.len();
-    let names = format_truncated_names(&alike);
+    let names = format_truncated_names(&ids_with_same_error);
     Err(source.error(span.clone(), format!("{count} of the table's {all} targets ({names}): {why}")))
 }
 
@@ -135,36 +140,39 @@ impl TargetTableText {
     /// Returns a copy of this `[[target]]` table in which the values from one row of its `each` list are
     /// applied.
     fn apply_row(&self, row: &Spanned<RowText>, source: ConfigText<'_>) -> Result<Self, ConfigError> {
-        let mut own = self.clone();
+        let mut table = self.clone();
         for (key, value) in row.get_ref() {
             let cell = RowEntry { key, value, source };
             match key.get_ref().as_str() {
+                // A key that fills a placeholder in `id` also becomes a label.
                 label if self.placeholders().any(|known| known == label) => {
-                    own.labels.insert(label.to_owned(), cell.read()?);
+                    table.labels.insert(label.to_owned(), cell.read()?);
                 }
-                "id" => own.id = cell.parse_spanned()?,
-                "mode" => own.mode = Some(cell.read()?),
-                "labels" => own.labels.append(&mut cell.read()?),
-                "owner" => own.owner = Some(cell.parse_spanned()?),
-                "agent" => own.agent = Some(cell.parse_spanned()?),
-                "cooldown" => own.cooldown = cell.parse_spanned()?,
-                "plans_per_hour" => own.plans_per_hour = cell.parse_spanned()?,
-                known if ROW_KEYS.contains(&known) => own.set_state(&cell)?,
+                "id" => table.id = cell.parse_spanned()?,
+                "mode" => table.mode = Some(cell.read()?),
+                "labels" => table.labels.append(&mut cell.read()?),
+                "owner" => table.owner = Some(cell.parse_spanned()?),
+                "agent" => table.agent = Some(cell.parse_spanned()?),
+                "cooldown" => table.cooldown = cell.parse_spanned()?,
+                "plans_per_hour" => table.plans_per_hour = cell.parse_spanned()?,
+                // The remaining row keys set the initial state or a limit.
+                known if ROW_KEYS.contains(&known) => table.set_state(&cell)?,
                 unknown => {
-                    let near = suggestion_suffix(unknown, self.placeholders().chain(ROW_KEYS));
+                    let suggestion = suggestion_suffix(unknown, self.placeholders().chain(ROW_KEYS));
                     return Err(cell.error_at_key(&format!(
-                        "unknown key in this row; put additional labels in `labels`{near}"
+                        "unknown key in this row; put additional labels in `labels`{suggestion}"
                     )));
                 }
             }
         }
+
         for label in self.placeholders() {
             let missing =
                 || source.error(row.span(), format!("the row lacks `{label}`, which the table's `id` needs"));
-            let value = own.labels.get(label).ok_or_else(missing)?;
-            *own.id.get_mut() = own.id.get_ref().replace(&format!("{{{label}}}"), value);
+            let value = table.labels.get(label).ok_or_else(missing)?;
+            *table.id.get_mut() = table.id.get_ref().replace(&format!("{{{label}}}"), value);
         }
-        Ok(own)
+        Ok(table)
     }
 
     /// Overrides the target's initial state or one of its limits.

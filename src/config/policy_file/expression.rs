@@ -60,6 +60,8 @@ struct LoweredExpression {
     offsets: Vec<usize>,
 }
 
+/// Compiles a policy's `expr`, and checks that it reads exactly the series in `inputs`. `hold` is how long
+/// the expression must be true.
 pub(super) fn check_expression(
     text: &Spanned<String>,
     inputs: BTreeMap<Spanned<String>, InputText>,
@@ -67,21 +69,24 @@ pub(super) fn check_expression(
     source: ConfigText<'_>,
 ) -> Result<ParsedCondition, ConfigError> {
     let span = text.span();
-    let in_file = |at: usize| span.start + offset_in_raw_string(&source.text[span.clone()], at);
-    let refused = |fault: ExpressionParseError| source.error(in_file(fault.at)..span.end, fault.why);
-    if let Some(wrong) = inputs.keys().find(|name| !is_valid_series_name(name.get_ref())) {
+    let file_offset = |at: usize| span.start + offset_in_raw_string(&source.text[span.clone()], at);
+    let to_config_error =
+        |fault: ExpressionParseError| source.error(file_offset(fault.at)..span.end, fault.why);
+    if let Some(invalid_name) = inputs.keys().find(|name| !is_valid_series_name(name.get_ref())) {
         let message =
             "an input name must consist of letters, digits and `_`, so that an expression can refer to it";
-        return Err(source.error(wrong.span(), message));
+        return Err(source.error(invalid_name.span(), message));
     }
+
     let known: Vec<&str> = inputs.keys().map(|name| name.get_ref().as_str()).collect();
     let LoweredExpression { names, steps, offsets } =
-        compile_expression(text.get_ref(), &known).map_err(refused)?;
-    let offsets: Vec<usize> = offsets.into_iter().map(in_file).collect();
+        compile_expression(text.get_ref(), &known).map_err(to_config_error)?;
+    let offsets: Vec<usize> = offsets.into_iter().map(file_offset).collect();
     let expression = Expression::new(names, steps).map_err(|error| {
         let index = offsets.get(error.at).copied().unwrap_or(span.start);
         source.error(index..span.end, error.why)
     })?;
+
     let mut indicators = Vec::new();
     let mut unread = inputs;
     for name in expression.names() {
@@ -93,6 +98,7 @@ pub(super) fn check_expression(
         let message = format!("the expression does not read {}: remove this input", name.get_ref());
         return Err(source.error(name.span(), message));
     }
+    // A policy stores its first input as its indicator, and the others in its condition.
     let mut indicators = indicators.into_iter();
     Ok(ParsedCondition {
         indicator: indicators.next().unwrap_or_else(placeholder_indicator),
@@ -130,35 +136,37 @@ fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, Co
 }
 
 /// Resolves the `found()` calls, with which expressions refer to other policies, after all policies have been
-/// parsed. `indices` holds the file offsets of the evaluation steps of each policy's expression.
+/// parsed. `step_offsets` holds the file offsets of the evaluation steps of each policy's expression.
 pub(super) fn resolve_policy_references(
     policies: &mut [Policy],
-    indices: &[Vec<usize>],
+    step_offsets: &[Vec<usize>],
     source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
-    for (asking, indices) in indices.iter().enumerate() {
-        let Condition::Expression { expression, .. } = &policies[asking].condition else { continue };
-        let mut first = None;
+    for (policy_index, offsets) in step_offsets.iter().enumerate() {
+        let Condition::Expression { expression, .. } = &policies[policy_index].condition else { continue };
+        let mut first_referenced_indicator = None;
         for (step, name) in expression.referenced_policies() {
-            let asked = referenced_policy(policies, asking, name).map_err(|why| {
-                let index = indices[step];
+            let referenced = referenced_policy(policies, policy_index, name).map_err(|why| {
+                let offset = offsets[step];
                 let known = policies.iter().map(|policy| policy.name.as_str());
                 let message = if known.clone().any(|known| known == name) {
                     why.to_owned()
                 } else {
                     format!("there is no policy {name}{}", suggestion_suffix(name, known))
                 };
-                source.error(index..index, message)
+                source.error(offset..offset, message)
             })?;
-            if asked.name != policies[asking].name {
-                first.get_or_insert_with(|| asked.indicator.clone());
+            // A policy may refer to its own finding, but cannot borrow an indicator from itself.
+            if referenced.name != policies[policy_index].name {
+                first_referenced_indicator.get_or_insert_with(|| referenced.indicator.clone());
             }
         }
-        // An expression without inputs has only a placeholder indicator so far.
+        // Every policy needs an indicator. An expression without inputs borrows that of the first policy that
+        // it refers to.
         if expression.names().is_empty()
-            && let Some(first) = first
+            && let Some(first_referenced_indicator) = first_referenced_indicator
         {
-            policies[asking].indicator = first;
+            policies[policy_index].indicator = first_referenced_indicator;
         }
     }
     Ok(())
@@ -176,6 +184,8 @@ fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, E
         );
         return Err(ExpressionParseError::new(MAX_SOURCE_BYTES, why));
     }
+    // The parser is recursive. Limit the nesting and give it a large stack, so that no input overflows it. A
+    // conditional has no closing token, so each `?` counts for the rest of the text.
     let mut depth = 0_usize;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
@@ -214,6 +224,7 @@ fn parse(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionPars
     Ok(lowering.lowered)
 }
 
+/// Converts the parser's position, a line and a column that start at 1, into a byte offset.
 fn syntax_error(text: &str, error: &cel::ParseError) -> ExpressionParseError {
     let (line, column) = error.pos;
     let above = text.split_inclusive('\n').take(usize::try_from(line - 1).unwrap_or(0));
@@ -252,6 +263,7 @@ impl ExpressionCompiler<'_> {
                 Ok(())
             }
             Expr::Ident(name) => self.lower_input(name, at),
+            // Operators are calls too. A call with a `target` is a method call, which is not supported.
             Expr::Call(CallExpr { func_name, target: None, args }) => self.lower_call(func_name, args, at),
             Expr::Call(_)
             | Expr::Comprehension(_)
@@ -281,8 +293,9 @@ impl ExpressionCompiler<'_> {
             LiteralValue::Double(number) => {
                 let (start, stop) = self.info.offset_for(expression.id).ok_or_else(refused)?;
                 let digits = self.text.get(start as usize..=stop as usize).ok_or_else(refused)?;
-                let size: Quantity = digits.parse().map_err(|_| refused())?;
-                Ok(if *number.inner() < 0.0 { size.times(-1) } else { size })
+                let magnitude: Quantity = digits.parse().map_err(|_| refused())?;
+                // The parser's offsets cover only the digits, so the sign comes from the parsed value.
+                Ok(if *number.inner() < 0.0 { magnitude.times(-1) } else { magnitude })
             }
             LiteralValue::Boolean(_) => Err(ExpressionParseError::new(
                 at,
@@ -297,6 +310,7 @@ impl ExpressionCompiler<'_> {
         }
     }
 
+    /// Emits the step that reads the input `name`. Inputs are numbered in order of first use.
     fn lower_input(&mut self, name: &str, at: usize) -> Result<(), ExpressionParseError> {
         if !self.known.contains(&name) {
             let near = closest_name(name, self.known.iter().copied());
@@ -317,6 +331,7 @@ impl ExpressionCompiler<'_> {
         Ok(())
     }
 
+    /// Emits the steps of an operator or function call in postfix order: the operands, then the operation.
     fn lower_call(
         &mut self,
         name: &str,
@@ -386,21 +401,22 @@ impl ExpressionCompiler<'_> {
         operands: &[IdedExpr],
         at: usize,
     ) -> Result<(), ExpressionParseError> {
-        let mut joined = Vec::new();
-        let mut open: Vec<&IdedExpr> = operands.iter().rev().collect();
-        while let Some(operand) = open.pop() {
+        let mut flattened = Vec::new();
+        // Operands are pushed in reverse, so that they are popped from left to right.
+        let mut pending: Vec<&IdedExpr> = operands.iter().rev().collect();
+        while let Some(operand) = pending.pop() {
             if let Expr::Call(call) = &operand.expr
                 && call.func_name == name
             {
-                open.extend(call.args.iter().rev());
+                pending.extend(call.args.iter().rev());
             } else {
-                joined.push(operand);
+                flattened.push(operand);
             }
         }
-        for operand in &joined {
+        for operand in &flattened {
             self.lower_expression(operand)?;
         }
-        let count = check_operand_count(joined.len(), at)?;
+        let count = check_operand_count(flattened.len(), at)?;
         self.push(
             if name == operators::LOGICAL_AND {
                 ExpressionStep::All(count)
@@ -444,6 +460,7 @@ fn check_operand_count(operands: usize, at: usize) -> Result<u8, ExpressionParse
 /// and escapes. The value must be ASCII up to that offset.
 fn offset_in_raw_string(raw: &str, at: usize) -> usize {
     let quotes = if raw.starts_with("\"\"\"") || raw.starts_with("'''") { 3 } else { 1 };
+    // Strings in single quotes are literal.
     let has_escapes = raw.starts_with('"');
     let mut index = quotes;
     if quotes == 3 {
@@ -451,7 +468,7 @@ fn offset_in_raw_string(raw: &str, at: usize) -> usize {
         let body = &raw[quotes..];
         index += body.len() - body.strip_prefix("\r\n").or(body.strip_prefix('\n')).unwrap_or(body).len();
     }
-    let mut passed = 0;
+    let mut value_offset = 0;
     while let Some(rest) = raw.get(index..) {
         let escaped = if has_escapes { rest.strip_prefix('\\') } else { None };
         // A backslash before white space continues the line, and neither is part of the value.
@@ -461,10 +478,12 @@ fn offset_in_raw_string(raw: &str, at: usize) -> usize {
             index += rest.len() - escaped.trim_start().len();
             continue;
         }
-        if passed == at {
+        if value_offset == at {
             break;
         }
-        passed += 1;
+        value_offset += 1;
+        // One character of the value may be written as `\xHH`, `\uHHHH`, `\UHHHHHHHH` or an escape such as
+        // `\n`.
         index += match escaped.and_then(|escaped| escaped.chars().next()) {
             Some('x') => 4,
             Some('u') => 6,

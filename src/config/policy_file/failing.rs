@@ -45,16 +45,18 @@ impl CounterText {
     }
 }
 
-/// Validates the condition. `rest` has the other keys of its `when`, and `has_series` is whether its policy names a series.
+/// Validates the condition. `other_keys` is the rest of its `when`, and `has_series` is whether its policy
+/// names a series.
 pub(super) fn check_failing(
     text: Spanned<FailingText>,
-    rest: &WhenText,
+    other_keys: &WhenText,
     has_series: bool,
     source: ConfigText<'_>,
 ) -> Result<ParsedCondition, ConfigError> {
     let span = text.span();
-    let has_modifier = rest.hold.is_some() || rest.over.is_some() || rest.sensitivity.is_some();
-    if has_series || has_modifier || rest.has_non_detector_condition() || rest.has_detector() {
+    let has_modifier =
+        other_keys.hold.is_some() || other_keys.over.is_some() || other_keys.sensitivity.is_some();
+    if has_series || has_modifier || other_keys.has_non_detector_condition() || other_keys.has_detector() {
         let message = "`failing` names its own series, and takes no `series`, `statistic`, `combine` or other keys in `when`";
         return Err(source.error(span, message));
     }

@@ -8,6 +8,8 @@ use quorate_documents::policy::{ActionKind, Fallback, TargetKind};
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::Millis;
 
+/// Validates a policy's `fallback`: it must specify exactly one change, which must suit a target of this
+/// kind.
 pub(super) fn check_fallback(
     text: &Spanned<FallbackText>,
     kind: &TargetKind,
@@ -30,9 +32,10 @@ pub(super) fn check_fallback(
         (None, None, None, Some(true), None) => ActionKind::Pause,
         (None, None, None, None, Some(true)) => ActionKind::Resume,
         (_, _, _, _, _) => {
-            let one = "a fallback needs exactly one of `set_slots` (for a pool), `set` (for a number), `choose` \
-                 (for a choice), `pause = true` or `resume = true` (for a switch)";
-            return refused(one.to_owned());
+            let message = "a fallback needs exactly one of `set_slots` (for a pool), `set` (for a \
+                           number), `choose` (for a choice), `pause = true` or `resume = true` (for a \
+                           switch)";
+            return refused(message.to_owned());
         }
     };
     match (change, kind) {

@@ -34,7 +34,8 @@ pub(super) fn parse_true_flag<T>(
     }
 }
 
-/// Returns the names that are signed, for exceptions or freezes that may spell them as the engine does.
+/// Converts the names in exceptions or freezes, which may be spelled as in the engine, to target IDs or
+/// globs.
 pub(super) fn resolve_names<'a>(names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
     names.into_iter().map(|name| resolve_protected_names(name)).collect()
 }

@@ -72,7 +72,8 @@ pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item =
     })
 }
 
-/// Converts the tables. The genesis validates the result.
+/// Collects the proposal settings, calendars, proposers, and each policy's paging, schedule and pause cap.
+/// The genesis validates them later, so this also returns the locations for its error messages.
 pub(super) fn check_governance(
     file: &PolicyFileText,
     source: ConfigText<'_>,
@@ -92,10 +93,13 @@ pub(super) fn check_governance(
         calendars: check_calendars(&file.calendar, &file.time_zone, source)?,
         ..Governance::default()
     };
-    let mut names: Vec<_> =
+
+    let mut locations: Vec<_> =
         file.calendar.iter().map(|calendar| ("calendar", calendar.name.clone())).collect();
-    names.extend(ha_labels.map(|labels| ("cycle", Spanned::new(labels.span(), String::new()))));
-    names.extend(file.pattern.iter().map(|pattern| ("pattern", pattern.target.clone())));
+    // `[cycle]` has no name, so its errors are located under an empty one.
+    locations.extend(ha_labels.map(|labels| ("cycle", Spanned::new(labels.span(), String::new()))));
+    locations.extend(file.pattern.iter().map(|pattern| ("pattern", pattern.target.clone())));
+
     for text in &file.proposer {
         let proposer = Proposer {
             ed25519: text.key.0,
@@ -113,8 +117,9 @@ pub(super) fn check_governance(
                 source.error(text.name.span(), format!("proposer {} appears twice", text.name.get_ref()))
             );
         }
-        names.push(("proposer", text.name.clone()));
+        locations.push(("proposer", text.name.clone()));
     }
+
     for policy in file.policy.iter().map(Spanned::get_ref) {
         let name = policy.name.get_ref();
         if policy.page {
@@ -128,24 +133,23 @@ pub(super) fn check_governance(
                 governance.pause_caps.insert(name.clone(), check_fraction("max_paused", fraction, source)?);
             }
         }
-        names.push(("policy", policy.name.clone()));
+        locations.push(("policy", policy.name.clone()));
     }
-    Ok((governance, NameLocations(names)))
+    Ok((governance, NameLocations(locations)))
 }
 
+/// Returns the schedule that `during` or `outside` specifies, if either is set.
 pub(super) fn check_schedule(
     during: Option<&Spanned<String>>,
     outside: Option<&Spanned<String>>,
     source: ConfigText<'_>,
 ) -> Result<Option<Schedule>, ConfigError> {
-    let schedule =
-        |name: &Spanned<String>, is_during| Schedule { calendar: name.get_ref().clone(), is_during };
     match (during, outside) {
         (Some(_), Some(outside)) => {
             Err(source.error(outside.span(), "use only one of `during` and `outside`"))
         }
-        (Some(during), None) => Ok(Some(schedule(during, true))),
-        (None, Some(outside)) => Ok(Some(schedule(outside, false))),
+        (Some(during), None) => Ok(Some(Schedule { calendar: during.get_ref().clone(), is_during: true })),
+        (None, Some(outside)) => Ok(Some(Schedule { calendar: outside.get_ref().clone(), is_during: false })),
         (None, None) => Ok(None),
     }
 }

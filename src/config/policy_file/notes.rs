@@ -19,11 +19,12 @@ impl PolicyFile {
     /// Returns advisory notes about the file for the operator. They are not errors.
     #[must_use]
     pub fn advisory_notes(&self) -> Vec<String> {
-        let mut tables: BTreeMap<usize, Vec<&TargetId>> = BTreeMap::new();
+        let mut keyless_by_table: BTreeMap<usize, Vec<&TargetId>> = BTreeMap::new();
         for target in self.targets.iter().filter(|target| target.agent.is_none()) {
-            tables.entry(target.table).or_default().push(&target.id);
+            keyless_by_table.entry(target.table).or_default().push(&target.id);
         }
-        let agents = tables.into_values().collect::<BTreeSet<_>>().into_iter().map(|ids| {
+        // Each table gets one note. The set sorts the notes by target ID.
+        let agent_notes = keyless_by_table.into_values().collect::<BTreeSet<_>>().into_iter().map(|ids| {
             let (targets, have) = if ids.len() == 1 { ("target", "has") } else { ("targets", "have") };
             format!(
                 "{targets} {} {have} no agent key in this file; `quorate init` and `quorate dev` \
@@ -31,13 +32,17 @@ impl PolicyFile {
                 format_truncated_names(ids)
             )
         });
-        agents.chain(self.policy_notes()).chain(governance::unmatched_pattern_notes(&self.outline)).collect()
+        agent_notes
+            .chain(self.policy_notes())
+            .chain(governance::unmatched_pattern_notes(&self.outline))
+            .collect()
     }
 
     /// Returns advisory notes about the policies, such as which policies only raise findings and never act,
     /// and which are in shadow mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared_policies();
+        // A policy is useful without an action if it is a witness, pages, or feeds an expression that pages.
         let witnesses = declared
             .iter()
             .filter_map(|policy| policy.action.as_ref())
@@ -48,8 +53,10 @@ impl PolicyFile {
         let risks_of = |policy| [advice::cron_job_note(policy), advice::false_reading_note(policy)];
         let risks = Vec::from_iter(declared.iter().flat_map(risks_of).flatten());
         let notes = self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
+            // A conservation check cannot have an action.
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None if needs_no_action.contains(&policy.name) => None,
+            // A brake's policies are generated from a goal, which gets the note instead.
             Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
             Some(action) => match self.check_required_witnesses(indices) {
@@ -63,8 +70,8 @@ impl PolicyFile {
         notes.chain(risks)
     }
 
-    /// Returns a warning for each policy that works against another one or against the setting `ha_labels`, for each
-    /// goal whose series may cover different jobs, and for each calendar that rarely means what it says.
+    /// Returns warnings about policies that work against each other or against `ha_labels`, goals whose
+    /// series may cover different jobs, and calendars that are probably mistaken.
     #[must_use]
     pub fn conflict_warnings(&self) -> Vec<String> {
         let declared = self.outline.declared_policies();

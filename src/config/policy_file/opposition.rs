@@ -19,6 +19,8 @@ const ANY_DATE: UnixMillis = UnixMillis::new(1_800_000_000_000);
 const YEAR: Millis = Millis::from_secs(366 * 86_400);
 const DAY: Millis = Millis::from_secs(86_400);
 
+/// Returns a warning for each pair of enabled policies that can move one target in opposite directions at
+/// once.
 pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
     let acting = genesis.declarations().filter_map(|(policy, _)| {
         if matches!(policy.condition, Condition::Brake { .. }) {
@@ -29,15 +31,19 @@ pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
     });
     let acting = Vec::from_iter(acting);
     let mut warnings = Vec::new();
-    for (index, (one, first)) in acting.iter().enumerate() {
-        for (other, second) in &acting[index + 1..] {
-            let kind =
-                genesis.target(&first.target).or(genesis.target(&second.target)).map(|target| &target.kind);
+    for (index, (one, one_action)) in acting.iter().enumerate() {
+        for (other, other_action) in &acting[index + 1..] {
+            // A template names no real target, so take the kind from whichever policy does.
+            let kind = genesis
+                .target(&one_action.target)
+                .or(genesis.target(&other_action.target))
+                .map(|target| &target.kind);
             let opposes = match (one.calendar_bound(), other.calendar_bound()) {
                 (Some(CalendarBound::Min(min)), Some(CalendarBound::Max(max)))
                 | (Some(CalendarBound::Max(max)), Some(CalendarBound::Min(min))) => min > max,
+                // Under these rules, other policies stay within a calendar's bound, so they cannot undo it.
                 (Some(_), _) | (_, Some(_)) if genesis.rules.calendars_set_bounds() => false,
-                (_, _) => undoes(first, second, kind) || undoes(second, first, kind),
+                (_, _) => undoes(one_action, other_action, kind) || undoes(other_action, one_action, kind),
             };
             if opposes && may_share_a_target(one, other) && can_hold_together(one, other, genesis) {
                 warnings.push(describe(one, other));
@@ -47,6 +53,7 @@ pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
     warnings
 }
 
+/// Formats the warning about two opposing policies, with the remedy that suits their conditions.
 fn describe(one: &Policy, other: &Policy) -> String {
     let has_calendar = one.calendar_condition().is_some() || other.calendar_condition().is_some();
     let sets_size = one
@@ -70,12 +77,13 @@ fn describe(one: &Policy, other: &Policy) -> String {
     )
 }
 
-/// Returns whether `down` would undo what `up` does.
+/// Returns whether `down` would undo what `up` does. `kind` is the kind of their target, if it is known.
 fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> bool {
     let (min, max) = match kind {
         Some(TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) => (*min, *max),
         Some(_) | None => (0, u32::MAX),
     };
+    // Find how high `up` and how low `down` can drive the target. Repeated steps end at the target's limits.
     let (highest, lowest) = match (up.change, down.change) {
         (ActionKind::Resume | ActionKind::ResumeManualPause, ActionKind::Pause) => return true,
         (ActionKind::Choose(one), ActionKind::Choose(other)) => return one != other,
@@ -101,7 +109,7 @@ fn can_hold_together(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
         && overlap(&Vec::from_iter(times(one).chain(times(other))), genesis)
 }
 
-/// Returns whether the condition of `one` is false while `other` has its symptom.
+/// Returns whether the condition of `one` is certainly false while `other` has its symptom.
 fn excludes(one: &Policy, other: &Policy) -> bool {
     let is_same_series = one.indicator == other.indicator && one.over == other.over;
     match (&one.condition, &other.condition) {
@@ -110,10 +118,13 @@ fn excludes(one: &Policy, other: &Policy) -> bool {
             Condition::Threshold { side: ThresholdSide::Above, enter: high, leave: high_until, .. },
             // The value that starts either symptom ends the other one.
         ) => is_same_series && low <= high_until && high >= low_until,
+        // A threshold needs samples, unless it looks back over a period.
         (Condition::Absence { .. }, Condition::Threshold { .. }) => {
             one.indicator.selector == other.indicator.selector && other.over.is_none()
         }
         (Condition::Expression { expression, .. }, _) => {
+            // Evaluate the expression knowing only that `other` has a finding. `Truth::Every` means true,
+            // `Truth::Some` unknown, and `Truth::None` false.
             let inputs = vec![None; expression.names().len()];
             let found = |name: &str| Some(if name == other.name { Truth::Every } else { Truth::Some });
             expression.evaluate_final_value(&inputs, found) == StepValue::Condition(Truth::None)
@@ -122,7 +133,8 @@ fn excludes(one: &Policy, other: &Policy) -> bool {
     }
 }
 
-/// Returns whether there is a time that lies in all of these schedules.
+/// Returns whether there is a time that lies in all of these schedules. It searches one year, and the days
+/// around the start of each one-off period.
 fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     let calendars = schedules.iter().filter_map(|schedule| {
         Some((genesis.governance.calendars.get(&schedule.calendar)?, schedule.is_during))
@@ -130,12 +142,15 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     let calendars = Vec::from_iter(calendars);
     let is_in_all =
         |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
+    // The answer can change only when a calendar does, so only those times are tested.
     let has_overlap = |from: UnixMillis, until: UnixMillis| {
-        let next = |time: &UnixMillis| {
+        let next_change = |time: &UnixMillis| {
             calendars.iter().filter_map(|(calendar, _)| calendar.next_change(*time, until.since(*time))).min()
         };
-        std::iter::successors(Some(from), next).any(is_in_all)
+        std::iter::successors(Some(from), next_change).any(is_in_all)
     };
+
+    // Start where the offsets of all time zones are known. Those of UTC start at zero, and any date will do.
     let first_offsets = calendars.iter().filter_map(|(calendar, _)| calendar.zone.offsets.first());
     let known_from = first_offsets.map(|(from, _)| *from).max();
     let start = known_from.filter(|from| *from > UnixMillis::ZERO).unwrap_or(ANY_DATE);
@@ -146,6 +161,7 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     let mut one_off_periods = calendars.iter().flat_map(|(calendar, _)| &calendar.once);
     one_off_periods.any(|(first_minute, _)| {
         let from = UnixMillis::new(first_minute * 60_000);
+        // `from` is a local time, so allow a day for its offset. A further week covers every weekly period.
         has_overlap(from.minus(DAY), from.plus(DAY.times(8)))
     })
 }

@@ -83,6 +83,7 @@ impl PatternText {
             mode: self.mode.unwrap_or(PolicyMode::Act),
             max_members: self.max_members,
             max_changing: self.max_changing,
+            // The placeholders for the owner and the agent are replaced when the genesis is built.
             owner: owner.clone().unwrap_or_else(|| "owner".to_owned()),
             agent: placeholder_key(),
         };
@@ -94,6 +95,8 @@ impl PatternText {
         })
     }
 
+    /// Returns the kind of object that the pattern covers, from the first two segments of its `target`, such
+    /// as `airflow/dag`. The key `engine` overrides the first segment.
     fn object_kind(&self, source: ConfigText<'_>) -> Result<ObjectKind, ConfigError> {
         let mut segments = self.target.get_ref().split('/');
         let first = segments.next();

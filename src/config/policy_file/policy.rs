@@ -19,16 +19,17 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 
 impl PolicyText {
-    /// Validates the policy and returns it with the file offset of each step of its expression. `whole` is
-    /// the location of the policy's table.
+    /// Validates the policy and returns it with the file offset of each step of its expression. `table_span`
+    /// is the location of the policy's table.
     pub(super) fn into_policy(
         mut self,
-        whole: Range<usize>,
+        table_span: Range<usize>,
         targets: KnownTargets<'_>,
         parameters: &Parameters,
         source: ConfigText<'_>,
     ) -> Result<(Policy, Vec<usize>), ConfigError> {
         check_policy_name(&self.name, source)?;
+        // `check_condition` consumes the table, so take out everything else first.
         let name = self.name.clone();
         let then = self.then.take();
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
@@ -37,11 +38,12 @@ impl PolicyText {
         {
             scaling::check_brake(brake, targets.rows, source)?;
         }
-        let ParsedCondition { indicator, condition, offsets } = self.check_condition(whole, source)?;
+        let ParsedCondition { indicator, condition, offsets } = self.check_condition(table_span, source)?;
         let mut policy =
             Policy { name: name.get_ref().clone(), indicator, condition, action: None, for_each, over };
         policy.action =
             then.map(|then| check_then_clause(then, &policy, targets, parameters, source)).transpose()?;
+        // These checks need the complete policy.
         check_capacity(&policy)
             .and_then(|()| check_detection(&policy))
             .and_then(|()| check_fallback(&policy))

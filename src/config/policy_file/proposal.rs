@@ -95,6 +95,8 @@ impl EngineListing {
         self.metric_label?.for_target(&self.prefix, id, values)
     }
 
+    /// Returns a note about a target that is already in the file, if something else also changes it, or if it
+    /// lacks the label with its name in the engine's metrics.
     fn note_for_existing_target(
         &self,
         id: &TargetId,
@@ -112,11 +114,14 @@ impl EngineListing {
         )
     }
 
+    /// Formats the row of an `each` list for a discovered item, in shadow mode. `values` are its label
+    /// values.
     fn format_row(&self, values: &[String], found: DiscoveredState) -> String {
         let labels = self.labels.iter().zip(values);
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
         let id = self.sanitized_target_id(values);
+        // The table's `id` pattern would give an invalid ID, so the row needs its own.
         if id.as_str() != self.unsanitized_id(values) {
             keys.push(format!("id = \"{id}\""));
         }
@@ -135,12 +140,13 @@ impl EngineListing {
     /// its limits suit only pools of that size.
     fn can_add_rows_to(&self, table: &TargetTableText) -> bool {
         let amount = table.pool.as_ref().or(table.number.as_ref());
-        let is_open = amount.is_some_and(|amount| amount.get_ref().initial.is_none());
-        let runs = table
+        let takes_any_size = amount.is_some_and(|amount| amount.get_ref().initial.is_none());
+        // New rows state `initially` only if they are paused, so the table's default must be `running`.
+        let defaults_to_running = table
             .switch
             .as_ref()
             .is_some_and(|switch| matches!(switch.initially, super::text::SwitchState::Running));
-        *table.id.get_ref() == self.id_pattern() && (is_open || runs)
+        *table.id.get_ref() == self.id_pattern() && (takes_any_size || defaults_to_running)
     }
 
     /// Compares the engine's resources with a policy file, and proposes adding and removing the targets for
@@ -155,18 +161,25 @@ impl EngineListing {
     ) -> Result<DiscoveryProposal, ConfigError> {
         let file = PolicyFile::parse(source.file, source.text)?;
         let mut proposal = DiscoveryProposal::default();
-        let mut new: DiscoveredItems<'_> =
+        let mut discovered: DiscoveredItems<'_> =
             self.found.iter().map(|item @ (values, _)| (self.sanitized_target_id(values), item)).collect();
         let mut edits = Vec::new();
-        let known =
-            self.review_existing_targets(&file, source.text, &new, &in_scope, &mut proposal, &mut edits);
-        new.retain(|id, _| in_scope(id) && !known.contains(id));
-        let has_pools = new.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
+        let existing_ids = self.review_existing_targets(
+            &file,
+            source.text,
+            &discovered,
+            &in_scope,
+            &mut proposal,
+            &mut edits,
+        );
+        discovered.retain(|id, _| in_scope(id) && !existing_ids.contains(id));
+
+        let has_pools = discovered.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
         let defaults = if has_pools { DEFAULT_POOL_LIMITS } else { DEFAULT_SWITCH_STATE };
         let destination = self.find_destination_table(source, defaults)?;
         let validator = CandidateValidator::new(&file, destination.table);
         let mut rows = String::new();
-        for (id, (values, found)) in new {
+        for (id, (values, found)) in discovered {
             let check = |slots| validator.rejection_reason(self.build_candidate(&id, values, slots));
             let objection = match *found {
                 _ if file.outline.covering_pattern(&id).is_some() => {
@@ -183,6 +196,7 @@ impl EngineListing {
                 proposal.added.insert(id, *found);
             }
         }
+
         match destination.position {
             InsertPosition::InTable(offset) => edits.push((offset..offset, rows)),
             InsertPosition::NewTable(_) if rows.is_empty() => {}
@@ -210,42 +224,46 @@ impl EngineListing {
         let actions = file.outline.declarations().filter_map(|(policy, _)| policy.action.as_ref());
         let named_by_policies: BTreeSet<_> = actions.map(|action| &action.target).collect();
         let prefix = format!("{}/", self.prefix);
-        let mut known = BTreeSet::new();
+        let mut existing_ids = BTreeSet::new();
         for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
+            // A target's ID may be hand-picked, so match it by its labels if it has them all.
             let values: Option<Vec<String>> =
                 self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
             let listed_id =
                 values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values));
             let item = discovered.get(&listed_id);
-            known.insert(listed_id);
+            existing_ids.insert(listed_id);
             if !in_scope(&target.id) {
                 continue;
             }
-            let mut pass_over = |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
+            let mut skip_with_note =
+                |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
             if let Some((values, found)) = item {
                 if let Some(note) = self.note_for_existing_target(&target.id, &target.labels, values, **found)
                 {
-                    pass_over(note);
+                    skip_with_note(note);
                 }
                 proposal.unchanged += 1;
             } else if named_by_policies.contains(&target.id) {
-                pass_over(
+                skip_with_note(
                     "no longer exists in the engine, but a policy refers to it; remove the target and \
                      that policy by hand",
                 );
             } else if let Some(row) = &target.row
                 && text[row.clone()].starts_with('{')
             {
+                // Only an inline row is deleted automatically. A `[[target.each]]` table starts with a
+                // bracket.
                 edits.extend(ranges_to_delete(text, row.clone()).map(|cut| (cut, String::new())));
                 proposal.removed.insert(target.id.clone());
             } else {
-                pass_over(
+                skip_with_note(
                     "no longer exists in the engine, but it is defined in a separate table; remove that \
                      table by hand",
                 );
             }
         }
-        known
+        existing_ids
     }
 
     fn build_candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
@@ -265,23 +283,28 @@ impl EngineListing {
     }
 
     /// Returns the first `[[target]]` table to which discovered targets can be added. If there is none,
-    /// returns a new table for this kind of target.
+    /// returns a new table with `default_keys`, the limits of a pool or the state of a switch.
     fn find_destination_table(
         &self,
         source: ConfigText<'_>,
-        kind: &str,
+        default_keys: &str,
     ) -> Result<DestinationTable, ConfigError> {
         for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();
             let Some(list) = &table.each else { continue };
-            let open = list.span().start + 1;
+            let after_bracket = list.span().start + 1;
             // A second bracket starts `[[target.each]]`, which has no list to insert into.
-            if self.can_add_rows_to(&table) && !source.text[open..].starts_with('[') {
-                let position = InsertPosition::InTable(end_of_line(source.text, open).unwrap_or(open));
+            if self.can_add_rows_to(&table) && !source.text[after_bracket..].starts_with('[') {
+                // Insert after a comment on the bracket's line, so that the comment stays there.
+                let position =
+                    InsertPosition::InTable(end_of_line(source.text, after_bracket).unwrap_or(after_bracket));
                 return Ok(DestinationTable { table, position });
             }
         }
-        let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.id_pattern());
+        let keys = format!(
+            "id = \"{}\"\n{default_keys}\ncooldown = \"5m\"\nplans_per_hour = 4\n",
+            self.id_pattern()
+        );
         Ok(DestinationTable {
             table: ConfigText { text: &keys, ..source }.parse()?,
             position: InsertPosition::NewTable(keys),
@@ -310,15 +333,19 @@ fn end_of_line(text: &str, index: usize) -> Option<usize> {
 
 /// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.
 fn ranges_to_delete(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    // The comma may follow after white space and comments.
     let mut rest = text[row.end..].trim_start();
     while rest.starts_with('#') {
         rest = rest.split_once('\n').unwrap_or_default().1.trim_start();
     }
-    let next = text.len() - rest.len();
-    let comma = rest.starts_with(',').then_some(next..next + 1);
-    let start = text[..row.start].trim_end_matches([' ', '\t']).strip_suffix('\n');
-    let end = end_of_line(text, row.end + usize::from(text[row.end..].starts_with(',')));
-    let line = start.zip(end).map(|(before, end)| before.trim_end_matches('\r').len()..end);
+    let next_token = text.len() - rest.len();
+    let comma = rest.starts_with(',').then_some(next_token..next_token + 1);
+
+    let text_before_line = text[..row.start].trim_end_matches([' ', '\t']).strip_suffix('\n');
+    let line_end = end_of_line(text, row.end + usize::from(text[row.end..].starts_with(',')));
+    let line = text_before_line
+        .zip(line_end)
+        .map(|(before, line_end)| before.trim_end_matches('\r').len()..line_end);
     [Some(row), comma, line].into_iter().flatten()
 }
 
@@ -327,13 +354,14 @@ fn apply_edits(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
     edits.sort_by_key(|(range, _)| (range.start, range.end));
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let mut result = String::new();
-    let mut copied = 0;
-    for (range, new) in edits {
-        result += &text[copied..range.start.max(copied)];
-        result += &new.replace('\n', newline);
-        copied = copied.max(range.end);
+    let mut consumed = 0;
+    for (range, replacement) in edits {
+        // If the range overlaps an earlier one, there is no text between them to copy.
+        result += &text[consumed..range.start.max(consumed)];
+        result += &replacement.replace('\n', newline);
+        consumed = consumed.max(range.end);
     }
-    result + &text[copied..]
+    result + &text[consumed..]
 }
 
 #[cfg(test)]

@@ -16,7 +16,11 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
 use quorate_types::Millis;
 
-fn sum(series: SeriesText, statistic: Statistic, source: ConfigText<'_>) -> Result<Indicator, ConfigError> {
+fn summed_indicator(
+    series: SeriesText,
+    statistic: Statistic,
+    source: ConfigText<'_>,
+) -> Result<Indicator, ConfigError> {
     Ok(Indicator { selector: check_series(series, source)?, statistic, combine: SeriesAggregation::Sum })
 }
 
@@ -30,9 +34,11 @@ pub(super) fn check_capacity_model(
         return Err(source.error(text.drain.span(), message));
     }
     let smooth = text.smooth.as_ref();
-    for span in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
-        if span.get_ref().0 > PLAN_HISTORY_RETENTION {
-            return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h"));
+    for duration in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
+        if duration.get_ref().0 > PLAN_HISTORY_RETENTION {
+            return Err(
+                source.error(duration.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h")
+            );
         }
     }
     Ok(Condition::Capacity(Box::new(CapacityModelSpec {
@@ -41,13 +47,14 @@ pub(super) fn check_capacity_model(
         lead: text.lead.get_ref().0,
         smooth: smooth.map_or(Millis::ZERO, |smooth| smooth.get_ref().0),
         keep: text.keep.get_ref().0,
-        work: sum(text.work, Statistic::Increase, source)?,
-        completions: sum(text.completions, Statistic::Increase, source)?,
-        backlog: sum(text.backlog, Statistic::Last, source)?,
+        work: summed_indicator(text.work, Statistic::Increase, source)?,
+        completions: summed_indicator(text.completions, Statistic::Increase, source)?,
+        backlog: summed_indicator(text.backlog, Statistic::Last, source)?,
     })))
 }
 
-/// Validates a goal. `rest` has the other keys of its `when`.
+/// Validates a goal. `rest` has the other keys of its `when`, and `counts_arrivals` is whether the policy has
+/// a `series`, which counts the arriving jobs.
 pub(super) fn check_goal(
     text: Spanned<GoalText>,
     rest: &WhenText,
@@ -61,13 +68,13 @@ pub(super) fn check_goal(
     let span = text.span();
     let text = text.into_inner();
     let optional = |series: Option<SeriesText>, statistic| {
-        series.map(|series| sum(series, statistic, source)).transpose()
+        series.map(|series| summed_indicator(series, statistic, source)).transpose()
     };
     let BacklogText { name, source: of, attributes, combine } = text.backlog;
     if combine == SeriesAggregation::Min {
         return Err(source.error(span, "the `combine` of a backlog must be \"sum\" or \"max\""));
     }
-    let backlog = sum(SeriesText { name, source: of, attributes }, Statistic::Last, source)?;
+    let backlog = summed_indicator(SeriesText { name, source: of, attributes }, Statistic::Last, source)?;
     let goal = Goal {
         wait: text.wait.0,
         startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),

@@ -35,11 +35,14 @@ impl PolicyFileText {
         }
     }
 
+    /// Validates each table, and then the file as a whole by building a genesis from it.
     pub(super) fn into_policy_file(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
         let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
         let parameters = check_cycle(self.cycle.as_ref(), rules.unwrap_or(Rules::NEWEST), source)?;
+        // Rules 1 have other defaults, and the rules may not be known until the genesis is built.
         let rules_1_parameters = Box::new(check_cycle(self.cycle.as_ref(), Rules::OLDEST, source)?);
+
         let (mut governance, locations) = governance::check_governance(&self, source)?;
         let mentions = self.mentioned_tables();
         let patterns = pattern::check_patterns(self.pattern, source)?;
@@ -56,17 +59,21 @@ impl PolicyFileText {
             source,
         )?;
 
+        // Owners and agent keys may still be missing, and validation does not depend on them.
         let any_key = placeholder_key();
-        let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
+        let placeholder_targets =
+            targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
         let relays = trust::sorted_relays(self.relay.as_deref().unwrap_or_default());
         let locate =
             |error: GenesisError| match locate_error(&error, &names, self.relay.as_deref(), &locations) {
                 Some(span) => source.error(span, error.to_string()),
                 None => ConfigError::for_whole_file(source.file, error.to_string()),
             };
-        let plain = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources);
-        let outline =
-            Box::new(Genesis { relays, governance, ..plain }.with_policies(&policies).map_err(locate)?);
+        let without_policies =
+            Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, placeholder_targets, sources);
+        let outline = Box::new(
+            Genesis { relays, governance, ..without_policies }.with_policies(&policies).map_err(locate)?,
+        );
         outline.check().map_err(locate)?;
         Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns, keep_by_default })
     }
@@ -110,9 +117,15 @@ fn check_policies(
         }
         let omits_if_worse = then.is_some_and(|then| then.if_worse.is_none());
         let (mut policy, steps) = text.into_policy(whole, known, parameters, source)?;
-        if omits_if_worse && rules.keeps_added_capacity() && known.keep_added_capacity(&mut policy) {
-            keep_by_default.insert(policy.name.clone());
+        // Under rules 4, a policy that adds capacity keeps it by default. Record which policies got that
+        // default, so that it can be undone if the cluster turns out to have older rules.
+        if omits_if_worse && rules.keeps_added_capacity() {
+            let was_defaulted = known.keep_added_capacity(&mut policy);
+            if was_defaulted {
+                keep_by_default.insert(policy.name.clone());
+            }
         }
+        // A goal with a brake generates policies that must follow it. They have no text, and so no offsets.
         let brakes = policy.brake_policies();
         policies.push(policy);
         step_offsets.push(steps);
@@ -146,6 +159,7 @@ fn locate_error(
     if let GenesisError::Instances { name, .. } = error {
         names.get(name).cloned()
     } else if let GenesisError::Relay { name, .. } = error {
+        // If the name is a duplicate, its last use is the one at fault.
         relays?.iter().map(|relay| &relay.name).rfind(|written| name == written.get_ref()).map(Spanned::span)
     } else if let GenesisError::Governance(error) = error {
         locations.find(error)

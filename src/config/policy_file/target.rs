@@ -74,7 +74,7 @@ fn check_numeric_target(
 }
 
 impl TargetTableText {
-    /// Returns the target's kind after validating its limits.
+    /// Returns the target's kind after validating its limits. The table must specify exactly one kind.
     pub(super) fn check_target_kind(&self, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_numeric_target(pool, source)?, pool.span())),
@@ -106,6 +106,7 @@ impl TargetTableText {
             (TargetKind::Choice { initial, values }, choice.span())
         });
         let notice = parse_true_flag(self.notice.as_ref(), TargetKind::Notice, source)?;
+
         let mut kinds = [pool, switch, tasks, number, choice, notice].into_iter().flatten();
         let (Some((kind, span)), None) = (kinds.next(), kinds.next()) else {
             let message = "a target needs exactly one of `pool`, `switch`, `tasks`, `number`, `choice` or `notice = \
@@ -116,6 +117,7 @@ impl TargetTableText {
         Ok(kind)
     }
 
+    /// Validates a table that defines one target. `table` is its index among the file's `[[target]]` tables.
     pub(super) fn into_file_target(
         self,
         table: usize,
@@ -167,6 +169,7 @@ pub(super) fn check_owner(
     Ok(Some(owner.into_inner()))
 }
 
+/// Validates the key `seen`, which lists the series that report the target's actual size or value.
 fn check_seen_selectors(
     seen: Option<Spanned<Vec<SeriesText>>>,
     kind: &TargetKind,
@@ -188,12 +191,12 @@ pub(super) fn check_cooldown(
     cooldown: &Spanned<DurationText>,
     source: ConfigText<'_>,
 ) -> Result<Millis, ConfigError> {
-    let span = cooldown.get_ref().0;
-    if span > PLAN_HISTORY_RETENTION {
+    let duration = cooldown.get_ref().0;
+    if duration > PLAN_HISTORY_RETENTION {
         return Err(source.error(
             cooldown.span(),
             "a cooldown must be at most 1h, because the plan history covers only that long",
         ));
     }
-    Ok(span)
+    Ok(duration)
 }

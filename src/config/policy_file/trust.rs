@@ -54,6 +54,7 @@ pub(super) fn sorted_relays(written: &[RelayText]) -> Vec<RegisteredRelay> {
 pub(super) fn shared_relay_warnings(genesis: &Genesis) -> Vec<String> {
     let mut warnings = Vec::new();
     for (declared, instances) in genesis.declarations() {
+        // A template is checked through its first instance, and each policy gets at most one warning.
         let Some(policy) = genesis.policies[instances].first() else { continue };
         let Some(action) = &policy.action else { continue };
         for witness in action.witnesses.iter().filter_map(|name| genesis.policy(name)) {
@@ -112,9 +113,9 @@ pub(super) fn check_witnesses(
 
 /// Validates the approvals that the policy's plans require.
 pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result<Approvals, ConfigError> {
-    let fewest = then.risk.min_approvals();
+    let required_by_risk = then.risk.min_approvals();
     let Some(written) = &then.approvals else {
-        return Ok(match fewest {
+        return Ok(match required_by_risk {
             0 => Approvals::NONE,
             needed => {
                 Approvals { needed, within: DEFAULT_APPROVAL_TIMEOUT, of_owner: OwnersApproval::Optional }
@@ -122,14 +123,15 @@ pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result
         });
     };
     let ApprovalsText { needed, within, owner } = *written.get_ref();
-    let needed = needed.unwrap_or_else(|| fewest.max(1));
+    // Writing `approvals` asks for at least one, even if the risk level requires none.
+    let needed = needed.unwrap_or_else(|| required_by_risk.max(1));
     let within = within.map_or(DEFAULT_APPROVAL_TIMEOUT, |DurationText(within)| within);
-    let most = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
-    if !(fewest.max(1)..=most).contains(&needed) || within == Millis::ZERO {
+    let max_approvals = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
+    if !(required_by_risk.max(1)..=max_approvals).contains(&needed) || within == Millis::ZERO {
         let message = format!(
-            "`needed` must be from {} to {most} at this risk level, and `within` must be more than 0; \
-                 for a low-risk policy that needs no approval, omit `approvals`",
-            fewest.max(1)
+            "`needed` must be from {} to {max_approvals} at this risk level, and `within` must be \
+             more than 0; for a low-risk policy that needs no approval, omit `approvals`",
+            required_by_risk.max(1)
         );
         return Err(source.error(written.span(), message));
     }

@@ -36,6 +36,7 @@ pub(super) fn sign(
 ) -> Result<Signature, CommandError> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    // The parent of a bare file name is an empty path, which is not a valid working directory.
     if let Some(directory) = directory.filter(|directory| !directory.as_os_str().is_empty()) {
         shell.current_dir(directory);
     }
@@ -44,6 +45,7 @@ pub(super) fn sign(
         unreachable!("both streams are piped")
     };
     let mut output = Vec::new();
+    // Write and read concurrently, so that a full pipe cannot cause a deadlock.
     let read = std::thread::scope(|scope| {
         // A command that exits early closes the pipe, and its exit status is the more useful error.
         scope.spawn(move || drop(input.write_all(message)));
@@ -51,7 +53,7 @@ pub(super) fn sign(
     });
     let status = child.wait().map_err(CommandError::Io)?;
     read.map_err(CommandError::Io)?;
-    // The closed pipe may have ended the command, so its exit status would mislead.
+    // Check the size first. Reading stopped at the limit, which may have killed the command with SIGPIPE.
     if output.len() > MAX_OUTPUT_BYTES {
         return Err(CommandError::TooMuchOutput);
     }

@@ -33,6 +33,7 @@ pub(super) enum SshAgentError {
     NoSignature,
 }
 
+/// Sends one signing request to `ssh-agent`. In its protocol, each message is prefixed with its length.
 pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, SshAgentError> {
     let socket = std::env::var_os("SSH_AUTH_SOCK").filter(|socket| !socket.is_empty());
     let socket = socket.ok_or(SshAgentError::NoSocket)?;
@@ -52,6 +53,8 @@ pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, SshAgen
         Ok(response)
     };
     let response = exchange().map_err(|error| SshAgentError::Unreachable { socket: socket.into(), error })?;
+    // Instead of parsing the response, take its last 64 bytes and check that they encode to the same
+    // response.
     let is_signature =
         |bytes: &&[u8; 64]| response == [&[SIGN_RESPONSE][..], &ssh_string(&ssh_blob(*bytes))].concat();
     let signature = response.last_chunk().filter(is_signature).map(|bytes| Signature::from_bytes(*bytes));
