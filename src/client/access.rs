@@ -46,27 +46,36 @@ pub struct Connection {
 }
 
 impl ClusterAccess {
-    /// Creates the client. With a key, it first follows the roots to the current committee.
+    /// Creates the client. If the root lists API addresses, the client authenticates with the operator's key
+    /// and follows the roots to the current committee. Otherwise it uses the given URLs, or those of `quorate
+    /// dev`.
     pub async fn connect(&self) -> Result<Connection, ClientError> {
-        let given = &self.replicas[..];
-        let names_team = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
-        if names_team && given.is_empty() && self.root.is_none() {
+        let given_urls = &self.replicas[..];
+        let has_team_directory = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
+        // The user means a team's cluster, so falling back to `quorate dev` would reach the wrong one.
+        if has_team_directory && given_urls.is_empty() && self.root.is_none() {
             return Err(ClientError::NoDeployment);
         }
+
         let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
+        // Given URLs are reached with the key only if they use TLS, and no token or CA is configured.
         let has_only_key = signer.is_some() && self.settings == ClientSettings::default();
-        let may_use_key =
-            given.is_empty() || (has_only_key && given.iter().all(|url| url.starts_with("https://")));
+        let may_use_key = given_urls.is_empty()
+            || (has_only_key && given_urls.iter().all(|url| url.starts_with("https://")));
         let root_file = if may_use_key { self.root.as_deref() } else { None };
         let root = match root_file.map(read_root) {
             Some(Ok(root)) if has_api_addresses(&root) => Some(root),
             Some(Err(error)) if signer.is_some() => return Err(error),
-            // A command that needs the root for more than its addresses reports the error itself.
+            // Without a key, an unreadable root does not matter here. A command that needs it reports the
+            // error.
             Some(_) | None => None,
         };
         let Some(root) = root else {
-            let urls =
-                if given.is_empty() { DEV_REPLICA_URLS.map(str::to_owned).to_vec() } else { given.to_vec() };
+            let urls = if given_urls.is_empty() {
+                DEV_REPLICA_URLS.map(str::to_owned).to_vec()
+            } else {
+                given_urls.to_vec()
+            };
             return Ok(Connection {
                 client: checked_client(&self.settings, &urls)?,
                 urls,
@@ -74,28 +83,30 @@ impl ClusterAccess {
                 signer,
             });
         };
+
         let key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
         let (key, authorization) =
             connection_key(key, open_follower(HttpClient::new(), root.clone()).roots().newest_root())?;
         let client = HttpClient::with_key(&self.settings, key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
+        // If the known committee is gone, root files beside the pinned one may lead to the current one.
         if let Some(pinned) = &self.root
             && Box::pin(follower.skip_lost_committees(pinned)).await
         {
             drop(follower.save());
         }
         match follower.follow().await {
-            // The file is only a cache.
+            // A newer root was found. Its file is only a cache, so a failure to save it is ignored.
             Ok(true) => drop(follower.save()),
             Ok(false) => {}
             // The given URLs may belong to another listener, which does not need the key.
-            Err(_) if given.iter().any(|url| !follower.urls().contains(url)) => {}
+            Err(_) if given_urls.iter().any(|url| !follower.urls().contains(url)) => {}
             Err(KeyRefused(reason)) => {
                 return Err(ClientError::KeyRefused(escape_line(&reason).into_owned()));
             }
         }
-        check_addresses(&client, given)?;
-        let urls = if given.is_empty() { follower.urls() } else { given }.to_vec();
+        check_addresses(&client, given_urls)?;
+        let urls = if given_urls.is_empty() { follower.urls() } else { given_urls }.to_vec();
         Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
     }
 
@@ -111,6 +122,7 @@ impl ClusterAccess {
                 }
             }
         }
+        // This is also the fallback if none responds, so that the caller's request reports the error.
         Ok(ReplicaClient::new(client, &urls[0]))
     }
 

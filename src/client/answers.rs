@@ -35,13 +35,14 @@ pub struct Answers<T> {
 }
 
 impl ClusterAccess {
-    /// Connects, and returns the replicas with the time limits of a command.
+    /// Connects to all replicas, and works out how many equal answers include an honest one (f + 1).
     pub async fn connect_to_all(&self) -> Result<Replicas, ClientError> {
         let Connection { client, urls, roots, .. } = self.connect().await?;
         let urls: BTreeSet<&str> = urls.iter().map(|url| url.trim_end_matches('/')).collect();
         let needed = match (roots, &self.root) {
             (Some(roots), _) => roots.newest_root().committee().size().weak_quorum(),
             (None, Some(path)) => read_root(path)?.committee().size().weak_quorum(),
+            // Without a root, assume that the URLs are the whole committee.
             (None, None) => urls.len().div_ceil(3),
         };
         let urls = urls.into_iter().map(str::to_owned).collect();
@@ -70,15 +71,17 @@ impl Replicas {
         let mut round =
             Round::ask(self.urls.iter().map(|url| ask(ReplicaClient::new(self.client.clone(), url))));
         round.end_by(Instant::now() + self.timeout);
+        // Stop waiting soon once at most f replicas are missing and some answer is usable.
         let patience = |round: &Round<Result<T, NoAnswer>>| {
-            let has_most = round.answers().count() + self.needed > self.urls.len();
-            (has_most && round.answers().any(Result::is_ok)).then_some(self.straggler_wait)
+            let are_at_most_f_missing = round.answers().count() + self.needed > self.urls.len();
+            (are_at_most_f_missing && round.answers().any(Result::is_ok)).then_some(self.straggler_wait)
         };
         let results = self.urls.iter().cloned().zip(round.gather(patience).await);
         results.filter_map(|(url, result)| Some((url, result?))).collect()
     }
 
-    /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
+    /// Runs `ask` for every replica at once, and returns the successful answers. Fails if there are none, or
+    /// if f + 1 replicas report "not found" while fewer return an answer, each of which `is_empty`.
     pub async fn ask_all<T, F>(
         &self,
         ask: impl Fn(ReplicaClient) -> F,
@@ -95,14 +98,16 @@ impl Replicas {
             return Err(ClientError::NoAnswerInTime);
         }
         let errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
-        let is_denied = errors.clone().filter(|error| error.is_definite).count() >= needed;
-        let clearest = errors.min_by_key(|error| !error.is_definite).cloned();
+        let is_confirmed_not_found = errors.clone().filter(|error| error.is_definite).count() >= needed;
+        // Prefer a "not found" response to other errors, such as a timeout.
+        let best_error = errors.min_by_key(|error| !error.is_definite).cloned();
         let by_url: Vec<_> =
             results.into_iter().filter_map(|(url, result)| Some((url, result.ok()?))).collect();
-        let is_outvoted =
-            is_denied && by_url.len() < needed && by_url.iter().all(|(_, answer)| is_empty(answer));
+        let is_outvoted = is_confirmed_not_found
+            && by_url.len() < needed
+            && by_url.iter().all(|(_, answer)| is_empty(answer));
         if (by_url.is_empty() || is_outvoted)
-            && let Some(error) = clearest
+            && let Some(error) = best_error
         {
             return Err(ClientError::NoAnswer(error));
         }
@@ -153,12 +158,15 @@ pub fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
     format!("{path}?{}", Vec::from_iter(pairs).join("&"))
 }
 
+/// Converts a failed request into a message. The error is marked as definite if the replica does not have the
+/// requested item.
 fn describe_failure(replica: &ReplicaClient, error: &ReplicaClientError) -> NoAnswer {
     let ReplicaClientError::Status { status, body, .. } = error else {
         return NoAnswer::new(error_chain(error));
     };
     let reported: Value = serde_json::from_str(body).unwrap_or_default();
     match (status.as_u16(), reported["error"].as_str()) {
+        // A 404 with an error message comes from a known route, and one without from an unknown route.
         (404, Some(message)) => NoAnswer { is_definite: true, ..NoAnswer::new(message) },
         (_, Some(message)) => NoAnswer::new(format_args!("{}: {message}", replica.url())),
         (404, None) => {

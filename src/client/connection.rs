@@ -57,13 +57,15 @@ impl ClusterConnection {
         let mut client = OperatorClient::new(http, &urls, timeout);
         let mut served_by = None;
         let roots = match (roots, &access.root) {
+            // `connect` has already followed the roots at the addresses that this client will use.
             (Some(roots), _) if access.replicas.is_empty() => roots,
             (_, Some(path)) => client.fetch_root_chain(read_root(path)?).await,
             (_, None) => {
                 let ServedRoot { root, served_by: count } =
                     client.fetch_first_root(progress.of_responses()).await?;
                 served_by = Some(count);
-                // Waiting for a majority can take the whole timeout, although f + 1 replicas answer queries.
+                // Finding a majority may have used up the timeout. Restart it, because later queries need
+                // only f + 1 replicas.
                 client.restart_deadline(timeout);
                 client.fetch_root_chain(root).await
             }

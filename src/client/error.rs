@@ -118,9 +118,10 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Makes the error state first that these targets are not stopped, or may not be.
+    /// Wraps the error of a stop, so that it first states that these targets are not stopped, or may not be.
     #[must_use]
     pub fn of_stop(self, targets: &TargetSelection) -> Self {
+        // After these errors, the stop may have been committed, or may still be.
         if matches!(
             self,
             Self::Cluster(OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead)
@@ -180,6 +181,7 @@ impl Diagnosis for ClientError {
     fn next_step(&self) -> Option<String> {
         let step = match self {
             Self::Cluster(error) => return error.next_step(),
+            // If the user can fix the cause, such as a wrong key, that is better than stopping the agents.
             Self::NotStopped(_, error) if error.kind() != ErrorKind::Failed => return error.next_step(),
             Self::NotStopped(..) | Self::StopUnconfirmed(..) => STOP_THE_AGENTS,
             Self::UnreadableProfile(..) => "see `quorate profile list`",
@@ -192,6 +194,7 @@ impl Diagnosis for ClientError {
                 "use an operator's key (a proposer's key can only run `quorate propose`), and check that the root is \
                  this cluster's; `quorate init` writes its operators' keys to DIR/operators"
             }
+            // A definite answer shows that the replica was reached, so its address is right.
             Self::NoAnswer(answer) if !answer.is_definite => {
                 "check the addresses in --replica or QUORATE_REPLICAS, and see `quorate status`"
             }

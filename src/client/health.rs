@@ -20,6 +20,8 @@ pub struct Health {
 }
 
 impl Health {
+    /// Merges the problems that the replicas report, adds those that only the client can see (replicas that
+    /// did not answer), and derives the overall level.
     #[must_use]
     pub fn assess(lines: &[ReplicaStatusResult]) -> Self {
         // An address that is listed twice counts once.
@@ -31,24 +33,31 @@ impl Health {
         sizes.sort_unstable();
         // The median keeps a faulty replica from deciding the committee's size.
         let size = sizes.get(sizes.len() / 2).and_then(|size| CommitteeSize::new(*size).ok());
-        let lists = Vec::from_iter(answered.iter().map(|(line, status)| {
-            // A replica must not speak for another one by using its name.
+
+        let problem_lists = Vec::from_iter(answered.iter().map(|(line, status)| {
+            // If two replicas claim one name, their URLs identify them, so that neither can impersonate the
+            // other.
             let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
             let name = if is_unique { &*status.replica } else { &*line.url };
             (name, &line.problems[..])
         }));
         let max_faults = size.map_or(0, CommitteeSize::max_faults);
-        let mut problems = merge(&lists, max_faults);
-        let sent = lists.iter().zip(&answered).filter(|(_, (line, _))| !line.is_inferred);
-        let sent = Vec::from_iter(sent.map(|(list, _)| *list));
-        let has_mixed_releases = !sent.is_empty() && sent.len() < lists.len();
+        let mut problems = merge(&problem_lists, max_faults);
+
+        // An earlier release sends no list of problems. Its list is inferred from its status, and is less
+        // complete.
+        let sent_lists = problem_lists.iter().zip(&answered).filter(|(_, (line, _))| !line.is_inferred);
+        let sent_lists = Vec::from_iter(sent_lists.map(|(list, _)| *list));
+        let has_mixed_releases = !sent_lists.is_empty() && sent_lists.len() < problem_lists.len();
         if has_mixed_releases {
-            prefer_sent_lists(&mut problems, merge(&sent, max_faults));
+            prefer_sent_lists(&mut problems, merge(&sent_lists, max_faults));
         }
-        let names = Vec::from_iter(lists.iter().map(|(name, _)| *name));
-        let mut own = unanswered(lines.values().copied(), &problems, &names);
-        own.extend(size.and_then(|size| too_few_answers(answered.len(), lines.len(), size, &problems)));
-        problems.extend(own.into_iter().map(|problem| MergedProblem { problem, reported_by: 0 }));
+
+        let names = Vec::from_iter(problem_lists.iter().map(|(name, _)| *name));
+        let mut client_problems = unanswered(lines.values().copied(), &problems, &names);
+        client_problems
+            .extend(size.and_then(|size| too_few_answers(answered.len(), lines.len(), size, &problems)));
+        problems.extend(client_problems.into_iter().map(|problem| MergedProblem { problem, reported_by: 0 }));
         Self {
             level: overall_level(&problems, answered.len(), size),
             problems,
@@ -78,10 +87,10 @@ impl Health {
         let is_about_replicas = |problem: &&Problem| {
             matches!(problem.kind.area(), Area::Replicas | Area::Clock | Area::Database | Area::Links)
         };
-        // An unconfirmed problem may be about anything.
-        let mut own =
+        // `Unconfirmed` stands for a problem of any kind that too few replicas report, so it does not count.
+        let mut replica_problems =
             self.iter().filter(is_about_replicas).filter(|problem| problem.kind != ProblemKind::Unconfirmed);
-        own.all(|problem| problem.level() == ServiceLevel::Full)
+        replica_problems.all(|problem| problem.level() == ServiceLevel::Full)
     }
 
     /// Returns the overall health in one line.
@@ -102,6 +111,7 @@ impl Health {
     }
 }
 
+/// Returns a headline if a cluster without problems still protects nothing.
 fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&'static str> {
     if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
         Some("running, but still starting: it has not seen all senders yet")
@@ -114,12 +124,14 @@ fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&
     }
 }
 
-/// A replica of an earlier release cannot judge policies, so as in the alert rules it cannot vote against a page.
+/// Replaces the pages and policy problems in `problems` with those in `sent`, which is merged only from
+/// replicas that send a list. Earlier releases cannot judge policies, so they must not outvote a page.
 fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProblem>) {
     let is_about_policy = |problem: &Problem| matches!(problem.subject, Subject::Policy(_));
     sent.retain(|merged| merged.problem.severity == Severity::Page || is_about_policy(&merged.problem));
     let keys = BTreeSet::from_iter(sent.iter().map(|merged| merged.problem.key()));
     let has_page = sent.iter().any(|merged| merged.problem.severity == Severity::Page);
+    // A halt stays, because earlier releases report it too. `Unconfirmed` goes once a page is confirmed.
     let is_replaced = |problem: &Problem| {
         keys.contains(&problem.key())
             || (is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted)
@@ -137,14 +149,15 @@ fn unanswered<'a>(
     names: &[&str],
 ) -> Vec<Problem> {
     let silent = Vec::from_iter(lines.filter_map(|line| Some((&line.url, line.response.as_ref().err()?))));
-    let listed = || merged.iter().map(|merged| &merged.problem);
-    let is_absent = |problem: &&Problem| {
+    let merged_problems = || merged.iter().map(|merged| &merged.problem);
+    let is_down_and_silent = |problem: &&Problem| {
         problem.kind == ProblemKind::ReplicaDown && !names.contains(&problem.subject.name())
     };
-    // An address does not show its replica's name, so it is matched only if there is no other choice.
-    let cause = match (&Vec::from_iter(listed().filter(is_absent))[..], silent.len()) {
+    // A URL does not show its replica's name, so a `ReplicaDown` problem is the cause only if there is
+    // exactly one, and exactly one silent URL. Otherwise the cause is a lost quorum, if there is one.
+    let cause = match (&Vec::from_iter(merged_problems().filter(is_down_and_silent))[..], silent.len()) {
         ([down], 1) => Some(*down),
-        _ => listed().find(|problem| problem.kind == ProblemKind::QuorumLost),
+        _ => merged_problems().find(|problem| problem.kind == ProblemKind::QuorumLost),
     };
     silent
         .into_iter()
@@ -156,6 +169,7 @@ fn unanswered<'a>(
         .collect()
 }
 
+/// Returns a problem if fewer than 2f + 1 replicas answered, because the honest ones may then be a minority.
 fn too_few_answers(
     answered: usize,
     listed: usize,
@@ -165,7 +179,7 @@ fn too_few_answers(
     let needed = size.honest_majority_size();
     let quorum_lost = ProblemKind::QuorumLost.about(Subject::Cluster);
     (answered < needed).then(|| Problem {
-        // A party may ask only its own replica on purpose.
+        // If every listed replica answered, the user listed only a few on purpose, such as their own.
         severity: if answered < listed { Severity::Page } else { Severity::Note },
         caused_by: merged.iter().any(|merged| merged.problem.key() == quorum_lost).then_some(quorum_lost),
         ..Problem::new(
@@ -176,14 +190,17 @@ fn too_few_answers(
     })
 }
 
-/// One replica that signs nothing only degrades the cluster, as long as a quorum of others is left.
+/// Returns the worst service level among the problems. Replicas that sign nothing only degrade the cluster,
+/// as long as a quorum of others is left.
 fn overall_level(problems: &[MergedProblem], answered: usize, size: Option<CommitteeSize>) -> ServiceLevel {
-    let is_idle = |problem: &&Problem| problem.kind == ProblemKind::NotSigning;
+    let is_not_signing = |problem: &&Problem| problem.kind == ProblemKind::NotSigning;
     let problems = || problems.iter().map(|merged| &merged.problem);
-    let idle = problems().filter(is_idle).count();
-    let has_quorum = idle < answered && size.is_some_and(|size| size.replicas() >= size.quorum() + idle);
+    let not_signing_count = problems().filter(is_not_signing).count();
+    // The committee's size suggests a quorum only if some replica that answered does sign.
+    let has_quorum = not_signing_count < answered
+        && size.is_some_and(|size| size.replicas() >= size.quorum() + not_signing_count);
     let level = |problem: &Problem| {
-        if has_quorum && is_idle(&problem) { ServiceLevel::Degraded } else { problem.level() }
+        if has_quorum && is_not_signing(&problem) { ServiceLevel::Degraded } else { problem.level() }
     };
     problems().map(level).max().unwrap_or_default()
 }

@@ -45,21 +45,25 @@ pub async fn fetch_newest(
     }
 }
 
-/// Merges the replicas' entries, oldest first. Also returns whether older entries were left out.
+/// Merges the replicas' entries into the newest `limit` lines, oldest first. A line is confirmed if `needed`
+/// replicas have it. Also returns whether older entries were left out.
 pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<HistoryLine<'a>>, bool) {
     let mut versions: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
     let mut local_entries = Vec::new();
     for (replica, page) in pages.iter().enumerate() {
+        // Each replica records local entries by its own clock, so they are matched by time instead of by
+        // block.
         local_entries
             .extend(page.entries.iter().filter(|entry| entry.is_local()).map(|entry| (replica, entry)));
         // A block can have equal entries. Numbering them gives each replica one vote for each.
-        let mut seen: BTreeMap<_, usize> = BTreeMap::new();
+        let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
         for entry in page.entries.iter().rev().filter(|entry| !entry.is_local()) {
             let key = (entry.height, entry.kind, &entry.who, &entry.what);
-            let nth = *seen.entry(key).and_modify(|count| *count += 1).or_default();
+            let nth = *occurrences.entry(key).and_modify(|count| *count += 1).or_default();
             versions.entry((key, nth)).or_default().push(entry);
         }
     }
+    // Take the most common version of each entry, ignoring its position within the block.
     let chosen = versions.values().filter_map(|versions| {
         let (entry, confirmed_by) =
             most_frequent(versions, |entry| HistoryEntry { ordinal: 0, ..(*entry).clone() })?;
@@ -69,17 +73,23 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     lines.sort_by_key(|line| (line.entry.height, line.entry.ordinal));
     // If enough replicas answered, only confirmed entries count, so that one replica cannot push the others'
     // entries out of view.
-    let counts = |line: &HistoryLine<'_>| line.confirmed || pages.len() < needed;
-    let counted: Vec<usize> =
-        lines.iter().enumerate().filter(|(_, line)| counts(line)).map(|(index, _)| index).collect();
+    let counts_towards_limit = |line: &HistoryLine<'_>| line.confirmed || pages.len() < needed;
+    let counted: Vec<usize> = lines
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| counts_towards_limit(line))
+        .map(|(index, _)| index)
+        .collect();
     let excess = counted.len().saturating_sub(limit);
-    let first = if excess > 0 { counted[excess] } else { 0 };
+    let first_kept = if excess > 0 { counted[excess] } else { 0 };
+    // One faulty replica must not be able to claim that there are older entries, unless too few answered.
     let replicas_with_more = pages.iter().filter(|page| page.next.is_some()).count();
-    let has_older = first > 0 || replicas_with_more >= needed.min(pages.len()).max(1);
-    (lines.split_off(first), has_older)
+    let has_older = first_kept > 0 || replicas_with_more >= needed.min(pages.len()).max(1);
+    (lines.split_off(first_kept), has_older)
 }
 
-/// Merges the entries about pages and lost sources, each with the index of its replica. Replicas record these at slightly different times.
+/// Merges the entries about pages and lost sources, which replicas record at slightly different times. Each
+/// entry comes with the index of its replica.
 fn merge_local_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
     entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
     let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();
@@ -89,6 +99,7 @@ fn merge_local_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) 
             first.what == entry.what && entry.time_ms.since(first.time_ms) <= MAX_LOCAL_SKEW
         };
         match groups.last_mut().filter(is_same_event) {
+            // Each replica gets only one vote for an event.
             Some(group) if group.iter().any(|(other, _)| *other == replica) => {}
             Some(group) => group.push((replica, entry)),
             None => groups.push(vec![(replica, entry)]),

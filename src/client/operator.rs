@@ -113,6 +113,7 @@ impl OperatorSession {
         })
     }
 
+    /// Submits the request. If the cluster does not support a stop's reason or end, submits a plain stop.
     async fn submit_with_fallback(
         &self,
         request: OperatorAction,
@@ -139,14 +140,17 @@ impl OperatorSession {
         loop {
             match client.within_epoch(&root, client.await_heads(marks, &root)).await {
                 Ok(heads) => return Ok(heads?),
+                // A new epoch has started, so wait again with its root.
                 Err(next) => root = *next,
             }
         }
     }
 
+    /// Commits the request. If it changes the mode of targets, also waits for the certified heads that show
+    /// their new modes.
     async fn submit_once(&self, request: OperatorAction) -> Result<RequestCommittedEvent, ClientError> {
-        let mut newest = self.replicas.root.clone();
-        let (signed, committed) = self.commit_from(&mut newest, request).await?;
+        let mut newest_root = self.replicas.root.clone();
+        let (signed, committed) = self.commit_from(&mut newest_root, request).await?;
         let ClusterConnection { client, root, served_by, progress, .. } = &self.replicas;
         let targets = match &signed.request {
             // The request was committed earlier, and the head that followed it is unknown, so show no head.
@@ -154,11 +158,11 @@ impl OperatorSession {
             OperatorAction::Stop { targets, .. }
             | OperatorAction::StopWithDetails { targets, .. }
             | OperatorAction::Resume { targets, .. } => {
-                let heads = self.await_heads(&committed.marks, newest).await?;
+                let heads = self.await_heads(&committed.marks, newest_root).await?;
                 target_mode_lines(&heads, targets)
             }
             OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
-                let heads = self.await_heads(&committed.marks, newest).await?;
+                let heads = self.await_heads(&committed.marks, newest_root).await?;
                 target_mode_lines(&heads, &TargetSelection::These([target.clone()].into()))
             }
             OperatorAction::BindAgent { .. }
@@ -171,6 +175,7 @@ impl OperatorSession {
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => Vec::new(),
         };
+        // A request for all targets affects only those in the operator's scope, but a head lists all of them.
         let scope = root.operators().scope_of(self.key_id());
         let targets: Vec<_> = targets.into_iter().filter(|line| scope.covers(&line.target)).collect();
         if scope.targets.is_some()

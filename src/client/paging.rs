@@ -45,9 +45,11 @@ pub async fn post_to_all<T: DeserializeOwned + Send + 'static>(
         }
     }));
     let missing = || Err(PagingRefusal::Failed("it has not responded".to_owned()));
+    // Wait for every replica. Each request has its own timeout.
     round.gather(|_| None).await.into_iter().map(|response| response.unwrap_or_else(missing)).collect()
 }
 
+/// Parses a successful response, or classifies the refusal by its HTTP status.
 fn parse<T: DeserializeOwned>(response: &HttpResponse) -> Result<T, PagingRefusal> {
     #[derive(Deserialize)]
     struct ErrorBody {

@@ -30,7 +30,8 @@ impl PlanDescriber {
 
     /// Returns what a plan's policy read and found, if a replica still has the plan's evidence bundle.
     pub async fn context(&mut self, cluster: &ClusterConnection, plan: &Plan) -> Option<PlanContext> {
-        if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
+        let is_cached = self.bundle.as_ref().is_some_and(|(digest, _)| *digest == plan.evidence);
+        if !is_cached {
             let verify = |bytes: &[u8]| {
                 if Digest::of(bytes) != plan.evidence {
                     return None;
@@ -39,6 +40,7 @@ impl PlanDescriber {
             };
             let bundle =
                 cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
+            // A missing bundle is cached too, so that the other plans of its cycle do not ask again.
             self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
         }
         let Some((_, Some(contexts))) = &self.bundle else { return None };
@@ -58,6 +60,7 @@ impl PlanDescriber {
         let context = self.context(cluster, &plan).await;
         let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
         let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);
+        // These are the owners, other than that of `me`, who can still approve.
         let others = owners
             .filter(|owner| me.is_none_or(|me| me.owner != **owner) && !has_approved(owner))
             .cloned()

@@ -104,24 +104,26 @@ impl PolicyChange {
         served: ServedPolicies,
         replicas: &ClusterConnection,
     ) -> Result<Self, PolicyChangeError> {
-        let wanted = Self::new(file, served)?;
-        if !wanted.in_force.patterns().is_empty() {
-            // A change is then identified without the entries of removed targets (FOLD-M1).
+        let change = Self::new(file, served)?;
+        if !change.in_force.patterns().is_empty() {
+            // With patterns, the digest omits removed targets (FOLD-M1), so only the members are needed, for
+            // reports.
             return Ok(Self {
-                with_members: Some(replicas.with_members(wanted.in_force.clone()).await?),
-                ..wanted
+                with_members: Some(replicas.with_members(change.in_force.clone()).await?),
+                ..change
             });
         }
-        let Self { file, in_force, genesis, sources, times, .. } = &wanted;
+        let Self { file, in_force, genesis, sources, times, .. } = &change;
         let added: BTreeSet<_> = file.targets().filter(|id| in_force.target(id).is_none()).collect();
         if added.is_empty() {
-            return Ok(wanted);
+            return Ok(change);
         }
         // Replicas of earlier releases do not support this query. A target with a new name can still be
         // added.
         let Ok(removed) = replicas.client.fetch_removed_targets(&added, &replicas.root).await else {
-            return Ok(Self { lacks_removed: true, ..wanted });
+            return Ok(Self { lacks_removed: true, ..change });
         };
+        // Compute the difference and its digest again, against the full list that the replicas have.
         let entries = in_force.targets.iter().cloned().chain(removed).collect();
         let before = Genesis {
             relays: in_force.relays.clone(),
@@ -129,14 +131,15 @@ impl PolicyChange {
             ..Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone())
         };
         let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
-        let list = targets.as_ref().map(|change| &change.targets);
+        let list = targets.as_ref().map(|targets| &targets.targets);
         let digest = requested_change_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
-        Ok(Self { targets, digest, ..wanted })
+        Ok(Self { targets, digest, ..change })
     }
 
-    /// Compares the file with the active policies.
+    /// Compares the file with the active policies, and rejects a change that the replicas would refuse.
     fn new(file: PolicyFile, served: ServedPolicies) -> Result<Self, PolicyChangeError> {
         let in_force = served_genesis(&served)?;
+        // Under older rules, only a new root can add a target.
         if !in_force.rules.reconfigures_within_an_epoch()
             && let Some(unknown) = file.targets().find(|target| in_force.target(target).is_none())
         {
@@ -148,6 +151,7 @@ impl PolicyChange {
         if !diff.fixed.is_empty() {
             return Err(PolicyChangeError::FixedSettings(diff.fixed, in_force.rules));
         }
+
         let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
         if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
@@ -159,6 +163,7 @@ impl PolicyChange {
                 PolicyChangeError::InvalidTargets(format!("pattern {}: {why}", pattern.name()))
             })?;
         }
+
         let sources = SourceChange::from_geneses(&in_force, &genesis);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
         let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
@@ -196,7 +201,8 @@ impl PolicyChange {
         ))
     }
 
-    /// Names the disabled proposers that the change would enable, because the cluster disables a key and not a name.
+    /// Returns a warning if the change gives a disabled proposer a new key. That enables it again, because
+    /// the cluster disables keys and not names.
     pub async fn warning_on_enabled_proposers(
         &self,
         cluster: &ClusterConnection,
@@ -209,8 +215,10 @@ impl PolicyChange {
             proposers.filter(|(name, before)| has_new_key(name, before)).map(|(name, _)| name.clone()),
         );
         if !names.is_empty() {
-            let known = Box::pin(cluster.fetch_proposals()).await?.proposers;
-            names.retain(|name| known.get(name).is_some_and(|status| !status.record.disabled_by.is_empty()));
+            let statuses = Box::pin(cluster.fetch_proposals()).await?.proposers;
+            names.retain(|name| {
+                statuses.get(name).is_some_and(|status| !status.record.disabled_by.is_empty())
+            });
         }
         Ok((!names.is_empty())
             .then(|| format!("a new key enables the disabled proposer {}", names.join(", "))))
@@ -238,9 +246,11 @@ impl PolicyChange {
     /// Returns the owners whose approval of this change is mandatory, and the minimum total number of owners
     /// that must approve it. An owner approves through the signature of one of its operators.
     fn required_owners(&self) -> (BTreeSet<String>, usize) {
-        let asked =
+        let target_owners =
             self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));
-        let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
+        // `of_wider` owns the targets that are added, removed or given looser limits, and `of_narrower` those
+        // whose limits only tighten. Changes to sources, proposers and patterns count as wider.
+        let RequiredOwners { mut of_wider, of_narrower } = target_owners.unwrap_or_default();
         if let Some(change) = &self.sources {
             of_wider.extend(change.all_required_owners(&self.in_force));
         }

@@ -43,6 +43,11 @@ const MAX_SHADOW_PLAN_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const MAX_EVIDENCE_LIST_BYTES: usize = 1024 * 1024;
 
+/// How many characters of a failed response an error quotes.
+const QUOTED_BODY_CHARS: usize = 300;
+/// How many characters of a failed status response an error quotes.
+const QUOTED_STATUS_CHARS: usize = 200;
+
 const UNEXPECTED_RESPONSE_PREFIX: &str = "unexpected response: ";
 
 /// A client for one replica, without retries. Use [`OperatorClient`](crate::OperatorClient) when replicas
@@ -109,6 +114,7 @@ impl ReplicaClient {
         }
         let body = self.fetch_status_body().await?;
         let status = self.parse_status(&body)?;
+        // These fields are not part of `StatusSnapshot`, so the body is parsed a second time.
         let Listed { problems, can_page } = self.parse_status(&body)?;
         Ok(StatusReport {
             is_inferred: problems.is_none(),
@@ -123,13 +129,13 @@ impl ReplicaClient {
         // within the usual timeout. Any response will do, because earlier releases lack this route.
         let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: RESPONSE_LIMITS.body_bytes };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
-        self.fetch(STATUS, UNPAGED_RESPONSE_LIMITS, 200).await
+        self.fetch(STATUS, UNPAGED_RESPONSE_LIMITS, QUOTED_STATUS_CHARS).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn fetch_status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
         let limits = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: MAX_STATUS_BYTES };
-        self.parse_status(&self.fetch(STATUS, limits, 200).await?)
+        self.parse_status(&self.fetch(STATUS, limits, QUOTED_STATUS_CHARS).await?)
     }
 
     fn parse_status<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ReplicaClientError> {
@@ -160,13 +166,14 @@ impl ReplicaClient {
                 history => history?,
             };
         plans.drain(..plans.len().saturating_sub(limit));
-        // The `prev` links show whether the requested plans are complete, whatever the replica reports.
-        let mut expected = (plans.len() < limit).then_some(Digest::ZERO);
+        // Each plan names its predecessor's digest, which reveals gaps whatever the replica reports. With
+        // fewer plans than requested, the oldest must be the target's first plan, whose `prev` is zero.
+        let mut expected_prev = (plans.len() < limit).then_some(Digest::ZERO);
         let mut is_complete = true;
         for envelope in &plans {
             let prev = self.parse_plan(envelope)?.prev;
-            is_complete &= expected.is_none_or(|expected| prev == expected);
-            expected = Some(Digest::of(envelope.unverified_body()));
+            is_complete &= expected_prev.is_none_or(|expected_prev| prev == expected_prev);
+            expected_prev = Some(Digest::of(envelope.unverified_body()));
         }
         let reason = || unavailable.unwrap_or_else(|| "the replica does not serve this data".to_owned());
         Ok(PlanHistory { plans, unavailable: (!is_complete).then(reason) })
@@ -255,13 +262,20 @@ impl ReplicaClient {
         };
         let mut roots = Roots::new(pinned);
         let last_round = append_successors(&mut roots, Agreement::one_honest, ask).await;
+        // The chain ends at the first successor that was not adopted. Only a 404 is a normal end, so report a
+        // failed request or an invalid root.
         for response in last_round.into_answers().flatten() {
             let address = address(successor_path(roots.newest_root()));
-            let body = success_body(address.clone(), &response.map_err(ReplicaClientError::Http)?, 300);
+            let body = success_body(
+                address.clone(),
+                &response.map_err(ReplicaClientError::Http)?,
+                QUOTED_BODY_CHARS,
+            );
             if let Some(Err(error)) = none_if_not_found(body)?.map(|next| roots.append_successor(&next)) {
                 return Err(RootChainError::Invalid { address, error });
             }
         }
+        // Then walk back from the pinned root to epoch 1, as far as the replica has the roots.
         while let Some(epoch) = roots.oldest_root().committee().epoch().previous()
             && epoch > Epoch::ZERO
             && let Some(earlier) = self.fetch_root(epoch).await?
@@ -283,19 +297,20 @@ impl ReplicaClient {
     /// Returns the configuration that the replica serves, with the current members of its patterns.
     pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ReplicaClientError> {
         let mut members = Vec::new();
-        let mut query = (!signed.patterns().is_empty()).then(String::new);
+        // Without patterns there are no members, so no page is fetched.
+        let mut next_query = (!signed.patterns().is_empty()).then(String::new);
         // A faulty replica could serve pages forever, so stop at the limit and at an empty page.
         while members.len() <= MAX_INSTANCES
-            && let Some(cursor) = query
+            && let Some(cursor) = next_query
         {
             let page: MembersPage =
                 self.fetch_json(&format!("/v1/members{cursor}"), MAX_SERIES_LIST_BYTES, "").await?;
-            let known = members.len();
+            let count_before = members.len();
             members.extend(page.targets.iter().cloned());
-            if members.len() == known {
+            if members.len() == count_before {
                 break;
             }
-            query = page.next.map(|after| format!("?after={after}"));
+            next_query = page.next.map(|after| format!("?after={after}"));
         }
         Ok(signed.with_members(members))
     }
@@ -321,7 +336,7 @@ impl ReplicaClient {
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
     pub async fn get(&self, path: &str, body_bytes: usize) -> Result<Vec<u8>, ReplicaClientError> {
-        self.fetch(path, ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes }, 300).await
+        self.fetch(path, ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes }, QUOTED_BODY_CHARS).await
     }
 
     /// Sends the request. An error quotes the first `quoted_chars` characters of the response.

@@ -35,16 +35,18 @@ pub async fn agree_on_successor<E>(
     newest: &VerifiedRoot,
     agreement: Agreement,
 ) -> Option<VerifiedRoot> {
-    let mut served = BTreeMap::new();
+    let mut valid_successors = BTreeMap::new();
     while let Some((index, response)) = round.next().await {
         if let Ok(response) = response
             && let Ok(next) = VerifiedRoot::verify_successor(newest.as_predecessor(), &response.body)
         {
-            served.insert(index, next);
+            valid_successors.insert(index, next);
         }
         let digest = |root: &VerifiedRoot| root.committee().root();
-        match round.tally(agreement, |index, _| served.get(&index).map(digest)) {
-            Tally::Agreed(agreed, _) => return served.into_values().find(|root| digest(root) == agreed),
+        match round.tally(agreement, |index, _| valid_successors.get(&index).map(digest)) {
+            Tally::Agreed(agreed, _) => {
+                return valid_successors.into_values().find(|root| digest(root) == agreed);
+            }
             Tally::Open => {}
             Tally::Impossible => break,
         }

@@ -128,6 +128,7 @@ impl<T> Round<T> {
     pub async fn next(&mut self) -> Option<(usize, &T)> {
         loop {
             let index = self.receive().await?;
+            // A skipped replica sends a reply without an answer.
             if self.replies[index].answer.is_some() {
                 return self.answer(index).map(|answer| (index, answer));
             }
@@ -175,7 +176,8 @@ impl<T> Round<T> {
         self.tasks.detach_all();
     }
 
-    /// Compares the values that `part` extracts from each replica's index and answer.
+    /// Compares the values that `part` extracts from each replica's index and answer. Returns a value that
+    /// enough replicas share, or else whether agreement is still possible.
     pub(crate) fn tally<'a, V: PartialEq>(
         &'a self,
         agreement: Agreement,
@@ -192,9 +194,9 @@ impl<T> Round<T> {
         let final_values = Vec::from_iter(
             values.iter().zip(are_final).filter_map(|(value, is_final)| is_final.then_some(value)),
         );
-        let most = most_frequent(&final_values, |value| *value).map_or(0, |(_, count)| count);
+        let largest_final_group = most_frequent(&final_values, |value| *value).map_or(0, |(_, count)| count);
         // At best, every replica without a final answer joins the most frequent final value.
-        let reachable = most + self.listed() - self.final_count();
+        let reachable = largest_final_group + self.listed() - self.final_count();
         if reachable < needed { Tally::Impossible } else { Tally::Open }
     }
 

@@ -32,7 +32,8 @@ struct CachedSession {
     authorization: String,
 }
 
-/// Returns the key for TLS and, if it is a session key, the header with its grant.
+/// Returns the key for TLS. For an external signer, that is a temporary session key, which comes with a
+/// header that proves that the signer has authorized it.
 pub(crate) fn connection_key(
     signer: &Signer,
     root: &VerifiedRoot,
@@ -44,7 +45,7 @@ pub(crate) fn connection_key(
     let holder = signer.public();
     let now = wall_clock();
     let file = cache_file(&format!("{:.16}-{:.16}.session", cluster.to_string(), holder.id().to_string()));
-    // An owner's session is never cached.
+    // Only an operator's session is cached. One for an owner's key is never written to disk.
     let is_operator = root.operators().find_by_key(holder.id()).is_some();
     let file = if is_operator { file } else { None };
     if let Some((key, header)) = file.as_deref().and_then(read_session) {
@@ -54,6 +55,7 @@ pub(crate) fn connection_key(
             return Ok((key, Some(header)));
         }
     }
+
     let key = random_secret_key().map_err(ClientError::SessionKey)?;
     let grant = SessionGrant {
         cluster,

@@ -22,6 +22,8 @@ const STRAGGLER_WAIT_AFTER_MAJORITY: Duration = Duration::from_secs(5);
 /// time out.
 const STRAGGLER_WAIT_AFTER_MINORITY: Duration = Duration::from_secs(20);
 
+/// Fetches the status of each replica, in the order of `replicas`. Once one has answered, the others get
+/// limited time.
 pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec<ReplicaStatusResult> {
     let began = Instant::now();
     let round = Round::ask(replicas.iter().map(|url| {
@@ -30,12 +32,14 @@ pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec
     }));
     let patience = |round: &Round<Result<StatusReport, _>>| {
         let grace = match round.answers().flatten().count() {
+            // Until one replica answers, only the requests' own timeouts apply.
             0 => return None,
             answered if answered >= Agreement::Majority.needed(replicas.len()) => {
                 STRAGGLER_WAIT_AFTER_MAJORITY
             }
             _ => STRAGGLER_WAIT_AFTER_MINORITY,
         };
+        // A large fleet's status is slow everywhere, so allow at least as long again as has passed.
         Some(began.elapsed().max(grace))
     };
     let timed_out = || {
@@ -109,7 +113,8 @@ impl ReplicaStatusResult {
     }
 }
 
-/// Returns a copy in which no text has control characters. Much of it comes from telemetry and from peers.
+/// Returns a copy of the statuses with control characters escaped, because much of their text comes from
+/// telemetry and from peers.
 pub fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
     fn escape<T: Serialize + DeserializeOwned>(original: &T) -> Result<T, NoAnswer> {
         let escaped = serde_json::to_value(original).and_then(|mut value| {

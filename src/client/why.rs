@@ -27,6 +27,7 @@ pub struct WhyLine<'a> {
     pub asked: usize,
 }
 
+/// Fetches one replica's explanations for `name`, by policy. `at` selects a past time.
 pub async fn fetch_all(
     replica: ReplicaClient,
     name: String,
@@ -34,7 +35,7 @@ pub async fn fetch_all(
 ) -> Result<BTreeMap<String, Explanation>, NoAnswer> {
     let mut all = BTreeMap::new();
     let mut after = None;
-    // A faulty replica could serve pages forever.
+    // Fetch only as many pages as an honest replica can have, because a faulty one could serve them forever.
     for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
         let query =
             [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
@@ -60,7 +61,8 @@ pub fn merge(answers: &Answers<BTreeMap<String, Explanation>>, at: Option<UnixMi
     }
     let mut lines = Vec::new();
     for versions in by_policy.values() {
-        // Prefer a version whose numbers enough replicas share. Otherwise compare all but the numbers.
+        // The `steps` contain readings, which may differ between replicas. Prefer a version that enough
+        // replicas share exactly, and otherwise compare without the steps.
         let exact =
             most_frequent(versions, |version| (version.key(), version.next.clone(), version.steps.clone()))
                 .filter(|(_, count)| *count >= answers.needed);

@@ -88,6 +88,7 @@ pub async fn export(
             Err(error) if replicas.peek().is_some() && !matches!(error, ExportError::Unwritable(..)) => {
                 let warning = format!("{}; trying the next replica", error_chain(&error));
                 cluster.progress.report(ProgressLevel::Warning, warning);
+                // These files of the failed attempt must not be mistaken for part of the next one.
                 for name in [HEAD_FILE, GAPS_FILE] {
                     // The file may not exist. If it cannot be removed, writing the others fails too.
                     let _ = fs::remove_file(directory.join(name));
@@ -98,6 +99,8 @@ pub async fn export(
     }
 }
 
+/// Writes all files of an export from one replica, and verifies the result. `has_gaps` is whether that
+/// replica's database lacks blocks.
 async fn export_from(
     cluster: &ClusterConnection,
     replica: &ReplicaClient,
@@ -105,12 +108,14 @@ async fn export_from(
     directory: &Path,
     on_count: fn(u64, &str),
 ) -> Result<ExportedEvent, ExportError> {
+    // Each shard has a head. The one with the longest log determines which plans the export must have.
     let heads =
         cluster.client.await_heads(&[], &cluster.root).await.map_err(|_| ExportError::NoHeadInTime)?;
     let head = heads.iter().max_by_key(|head| head.document().log_size).ok_or(ExportError::NoHeadYet)?;
     let url = replica.url().to_owned();
     let policies = cluster.await_policies(|_| true).await?;
     let roots = replica.fetch_root_chain(cluster.root.clone()).await.map_err(ClientError::from)?;
+
     let write = |name: &str, bytes: &[u8]| {
         let path = directory.join(name);
         let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));
@@ -124,12 +129,14 @@ async fn export_from(
             b"The database that supplied this export lacks blocks, because it continued from a checkpoint.\n",
         )?;
     }
-    let copy = |kind, most| copy_documents(replica, kind, directory, most, on_count);
+
+    let copy = |kind, limit| copy_documents(replica, kind, directory, limit, on_count);
     // Receipts come first, so that the plans they refer to are logged before those are read.
     let receipts = copy("receipts", u64::MAX).await?;
     let requests = copy("requests", u64::MAX).await?;
     let logged = head.document().log_size;
     let mut plans = copy("plans", logged).await?;
+    // The database may lag behind the head, so wait for it. One with gaps will never have every plan.
     for _ in 0..RETRIES {
         if plans < logged && !has_gaps {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -139,6 +146,7 @@ async fn export_from(
     if plans < logged && !has_gaps {
         return Err(ExportError::DatabaseBehind { url, plans, logged });
     }
+    // The head is written last, so that an interrupted export never verifies.
     write(HEAD_FILE, &head.envelope().to_json())?;
     if let Err(error) = verify_export(directory, &cluster.root, &head.envelope().to_json()) {
         return Err(ExportError::Invalid(url, error));
@@ -174,24 +182,25 @@ async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient
     Ok(found)
 }
 
-/// Writes up to `most` documents of one kind to their file, and returns their number.
+/// Writes up to `limit` documents of one kind to their file, and returns their number.
 async fn copy_documents(
     replica: &ReplicaClient,
     kind: &'static str,
     directory: &Path,
-    most: u64,
+    limit: u64,
     on_count: fn(u64, &str),
 ) -> Result<u64, ExportError> {
     let path = directory.join(format!("{kind}.jsonl"));
     let failed = |error| ExportError::Unwritable(path.clone(), error);
     let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
     let mut count = 0;
-    let mut after = None;
+    let mut cursor = None;
     loop {
         let page =
-            fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", after.clone())])
+            fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", cursor.clone())])
                 .await?;
-        for (document, _) in page.documents.iter().zip(count..most) {
+        // The range ends this loop at the limit.
+        for (document, _) in page.documents.iter().zip(count..limit) {
             // An agent may send an envelope with line breaks. Outside JSON strings they are only white space.
             writeln!(file, "{}", document.replace(['\n', '\r'], " ")).map_err(failed)?;
             count += 1;
@@ -199,11 +208,12 @@ async fn copy_documents(
                 on_count(count, kind);
             }
         }
-        if page.next.is_some() && page.next == after {
+        // A faulty replica could otherwise serve the same page forever.
+        if page.next.is_some() && page.next == cursor {
             return Err(ExportError::RepeatedPage { url: replica.url().to_owned(), kind });
         }
-        after = page.next;
-        if after.is_none() || page.documents.is_empty() || count == most {
+        cursor = page.next;
+        if cursor.is_none() || page.documents.is_empty() || count == limit {
             return file.flush().map_err(failed).map(|()| count);
         }
     }

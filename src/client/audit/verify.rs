@@ -70,6 +70,8 @@ pub enum LineError {
 /// The agent keys that were ever bound to each target, or to each pattern under its stand-in's name.
 type AgentKeys = BTreeMap<TargetId, Vec<PublicKey>>;
 
+/// Verifies the roots, the head, and every plan, request and receipt of an export. Receipts and proposals
+/// that unknown keys have signed are counted instead of rejected.
 pub fn verify_export(
     directory: &Path,
     pinned: &VerifiedRoot,
@@ -78,6 +80,7 @@ pub fn verify_export(
     let roots = read_roots(&directory.join(ROOTS_FILE), pinned)?;
     let head = Certified::<Head>::verify(head, roots.newest_root().committee()).map_err(VerifyError::Head)?;
     let Head { log_size, log_root, time, epoch, cluster, .. } = *head.document();
+
     let mut log = MerkleTree::default();
     let mut digests = BTreeSet::new();
     for_each_line(&directory.join("plans.jsonl"), |line| {
@@ -99,6 +102,8 @@ pub fn verify_export(
             VerifyError::PlanCount { plans, logged: log_size }
         });
     }
+
+    // Start with the agent and proposer keys in the policies. The requests add those used at other times.
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
     let of_patterns = genesis.patterns().iter().map(|pattern| (pattern.stand_in_id(), vec![pattern.agent]));
     let mut keys: AgentKeys = genesis
@@ -120,15 +125,18 @@ pub fn verify_export(
         }
         Ok(verified?)
     })?;
+
     let mut receipts_of_unknown_keys = 0;
     let patterns = Vec::from_iter(
         keys.iter().filter(|(id, _)| is_stand_in(id)).map(|(id, keys)| (display_name(id), keys)),
     );
     let receipts = for_each_line(&directory.join("receipts.jsonl"), |line| {
         let target = claimed_target(line)?;
+        // The target may have been a member of a pattern, whose keys then count too.
         let covering = patterns.iter().filter(|(name, _)| target.as_str().starts_with(prefix_of(name)));
         let bound = keys.get(&target).into_iter().chain(covering.map(|(_, keys)| *keys)).flatten();
         match VerifiedReceipt::verify_with_any_key(line, bound, cluster) {
+            // A key from the genesis that has since been replaced may appear nowhere in the export.
             Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_))) => receipts_of_unknown_keys += 1,
             verified => drop(verified?),
         }
@@ -182,8 +190,10 @@ fn verify_request(
             epoch,
         )
     };
-    let earlier = |error| roots.earlier_roots().iter().find_map(|root| verify(root).ok()).ok_or(error);
-    let request = verify(roots.newest_root()).or_else(earlier)?;
+    let try_earlier_roots =
+        |error| roots.earlier_roots().iter().find_map(|root| verify(root).ok()).ok_or(error);
+    let request = verify(roots.newest_root()).or_else(try_earlier_roots)?;
+
     let mut bind =
         |target: &TargetId, key: Option<PublicKey>| keys.entry(target.clone()).or_default().extend(key);
     let parse = |raw: &Digest| PublicKey::from_bytes(raw.as_bytes()).ok();
@@ -192,6 +202,7 @@ fn verify_request(
         && let Some(governance) = policies.governance()
     {
         for proposer in governance.proposers.values() {
+            // Index by key, so that a proposer's new key does not replace its earlier one.
             proposers.proposers.insert(proposer.ed25519.to_string(), proposer.clone());
         }
         for pattern in &governance.patterns {
@@ -229,7 +240,7 @@ fn for_each_line(
     let mut count = 0;
     for number in 1_u64.. {
         line.clear();
-        // A longer line is cut, and then fails its check.
+        // Allow for the largest request and a CRLF. A longer line is truncated, and then fails its check.
         let mut limited = file.by_ref().take(MAX_TARGET_CHANGE_BYTES as u64 + 2);
         if limited.read_until(b'\n', &mut line).map_err(unreadable)? == 0 {
             break;

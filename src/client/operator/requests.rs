@@ -31,10 +31,11 @@ pub fn parse_hold_duration(text: &str) -> Result<Millis, InvalidDuration> {
 
 /// Returns the request with which the operator with this key lifts exactly these stops.
 pub fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId) -> OperatorAction {
+    // A resume lists the highest counter of each operator's stops, so that it cannot lift a later stop.
     let mut seen = BTreeMap::new();
     for stop in active.stops.values().flatten() {
-        let newest = seen.entry(stop.keyid).or_insert(stop.counter);
-        *newest = stop.counter.max(*newest);
+        let highest = seen.entry(stop.keyid).or_insert(stop.counter);
+        *highest = stop.counter.max(*highest);
     }
     if seen.is_empty() {
         // A request must list at least one operator's stops. No stop has counter 0, so this clears only a
@@ -44,6 +45,7 @@ pub fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId
     OperatorAction::Resume { targets, seen }
 }
 
+/// Returns whether an operator of `owner` has already signed or approved the item.
 pub fn has_signed(item: &ReviewItem, owner: &str) -> bool {
     match item {
         ReviewItem::Motion { open } => open.signed_for.contains(owner),

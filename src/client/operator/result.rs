@@ -52,12 +52,15 @@ impl fmt::Display for RequestCommittedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { request, operator, height, said_by: confirmed_by, asked, root_served_by, targets, .. } =
             self;
+        // A result has no height if the same request was committed earlier.
         let when = match height {
             Some(_) => "committed",
             None => "already in effect (`quorate status` shows the current state)",
         };
         write!(f, "operator {operator}: {request}: {when}, confirmed by {confirmed_by} of {asked} replicas")?;
         for TargetModeLine { target, mode, time_ms, signers, .. } in targets {
+            // The head after an approval or a resume may not show `Act` yet, so explain what the target waits
+            // for.
             let mode = match (mode, request) {
                 (Mode::Act, _) => mode_name(*mode),
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
@@ -84,6 +87,7 @@ impl fmt::Display for RequestCommittedEvent {
     }
 }
 
+/// Returns the mode of each selected target, with the head that certifies it.
 pub(super) fn target_mode_lines(heads: &[Certified<Head>], targets: &TargetSelection) -> Vec<TargetModeLine> {
     let mut lines = Vec::new();
     for head in heads {

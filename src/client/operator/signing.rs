@@ -61,7 +61,9 @@ impl OperatorSession {
         )
     }
 
-    /// Sets `may_be_committed` while the outcome of a copy from an earlier epoch is unknown.
+    /// Signs and sends the request until it has an outcome. It is signed again after a new epoch, a stale
+    /// counter or an expiry. Sets `may_be_committed` while the outcome of a copy from an earlier epoch is
+    /// unknown.
     async fn commit_across_epochs(
         &self,
         root: &mut VerifiedRoot,
@@ -76,11 +78,13 @@ impl OperatorSession {
             let digest = Digest::of(&signed.to_bytes());
             let delivered = match client.within_epoch(root, self.deliver(&signed, &envelope, root)).await {
                 Ok(delivered) => delivered,
-                Err(next) => {
-                    *root = *next;
+                // A new epoch started first, and it is unknown whether the old one committed the request.
+                Err(next_root) => {
+                    *root = *next_root;
                     *may_be_committed = true;
                     // A second copy of a stop does no harm, and a stop must not wait.
                     let is_repeatable = self.counter.is_none() && request.stopped_targets().is_some();
+                    // If the key has not reached this counter, the old epoch ended without the request.
                     if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, root).await? {
                         *may_be_committed = is_repeatable;
                         progress.report(
@@ -89,11 +93,13 @@ impl OperatorSession {
                         );
                         continue;
                     }
+                    // The counter was used, so the request may have been committed. Look up its outcome.
                     let outcome = client.await_outcome(&envelope, digest, root).await;
                     *may_be_committed = !matches!(outcome, Err(OperatorClientError::Refused(_)));
                     outcome
                 }
             };
+            // A counter that the user chose (`self.counter`) is never replaced, which rules out every retry.
             let is_retried = |error: &OperatorClientError| {
                 (self.retries_stale_counter(&request) && error.is_stale_counter_error())
                     || (self.counter.is_none() && error.is_identical_request())
@@ -117,6 +123,8 @@ impl OperatorSession {
         }
     }
 
+    /// Returns whether the request is signed again if a concurrent one used a higher counter. That is unsafe
+    /// for other requests, because the concurrent one may have been meant to cancel them.
     const fn retries_stale_counter(&self, request: &OperatorAction) -> bool {
         self.counter.is_none()
             && matches!(
@@ -130,8 +138,8 @@ impl OperatorSession {
             )
     }
 
-    /// Sends the request and waits for its outcome. It is sent again while the replicas are in another epoch: they
-    /// are either about to start the request's epoch, or the caller is about to find theirs.
+    /// Sends the request and waits for its outcome. It is sent again while the replicas refuse it for its
+    /// epoch: either they are about to start that epoch, or the caller is about to discover theirs.
     async fn deliver(
         &self,
         signed: &OperatorRequest,
@@ -151,6 +159,7 @@ impl OperatorSession {
                     return;
                 }
                 other_refusals += usize::from(matches!(response, SubmitResponse::Refused(_)));
+                // Do not alarm the user with a refusal that the caller handles by sending another request.
                 let falls_back = has_fallback
                     && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
                 let is_signed_again =
@@ -160,7 +169,8 @@ impl OperatorSession {
                 }
             };
             let delivered = client.deliver_request(envelope, digest, root, print_unless_retried).await;
-            // One faulty replica must not hide the others' reason, nor end the wait with a reason of its own.
+            // Retry only if the epoch is the sole reason for refusal, or f + 1 replicas give it. One faulty
+            // replica can then neither hide the others' reason, nor end the wait with a reason of its own.
             let is_between_epochs = matches!(delivered, Err(OperatorClientError::Refused(_)))
                 && in_other_epoch > 0
                 && (other_refusals == 0 || in_other_epoch >= root.committee().size().weak_quorum());
@@ -181,9 +191,10 @@ impl OperatorSession {
     ) -> Result<(OperatorRequest, Envelope), ClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
         let committee = root.committee();
-        let (newest, agreed) =
+        let (last_counter, agreed_time) =
             client.fetch_counter_and_time(self.key.public().id(), root, progress.of_responses()).await?;
-        let now = request_time(agreed, wall_clock(), progress);
+        let now = request_time(agreed_time, wall_clock(), progress);
+        // A signature that waits for other owners' signatures lasts longer. A drill keeps the short lifetime.
         let lifetime = match &request {
             OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
                 REQUEST_LIFETIME
@@ -206,8 +217,9 @@ impl OperatorSession {
         };
         // After an outage the agreed time is behind, and a stop that counted from it would expire or end too early.
         let valid_from = if request.stopped_targets().is_some() { now.max(wall_clock()) } else { now };
-        // An earlier request may have been signed on a machine whose clock was ahead.
-        let lowest_unused = newest.max(refused_counter).saturating_add(1);
+        // The counter is normally the current time. But an earlier request may have used a later time, if it
+        // was signed on a machine whose clock was ahead.
+        let lowest_unused = last_counter.max(refused_counter).saturating_add(1);
         let signed = OperatorRequest {
             v: 1,
             cluster: committee.cluster(),
@@ -232,6 +244,7 @@ impl OperatorSession {
         if self.key.secret_key().is_some() || length <= PORTABLE_MESSAGE_BYTES {
             return Ok(false);
         }
+        // A first root does not state its rules, so they are then read from the policies.
         let rules = match self.replicas.root.root().known_rules() {
             Some(number) => Rules::from_number(number),
             None => {
@@ -257,16 +270,17 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 fn request_time(agreed: UnixMillis, wall: UnixMillis, progress: &Progress) -> UnixMillis {
     let ahead = wall.since(agreed);
     let behind = agreed.since(wall);
+    // The agreed time is zero until the cluster has agreed on one.
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
         return wall;
     }
-    let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
-    let seconds = by.as_millis() / 1000;
+    let (difference, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
+    let seconds = difference.as_millis() / 1000;
     progress.report(
         ProgressLevel::Step,
         format_args!(
-            "this machine's clock is {seconds} s {way} the cluster's agreed time; using the agreed time \
-         for the request"
+            "this machine's clock is {seconds} s {direction} the cluster's agreed time; using the \
+             agreed time for the request"
         ),
     );
     agreed

@@ -39,6 +39,8 @@ impl OperatorClient {
         self.fetch_conduct(StatusPart::Summary, root, is_awaited, progress).await
     }
 
+    /// Polls `part` of each status until f + 1 replicas return the same conduct overview that `is_awaited`
+    /// accepts. Returns it with the statuses.
     async fn fetch_conduct(
         &self,
         part: StatusPart,
@@ -53,11 +55,14 @@ impl OperatorClient {
         while poll.next(&mut progress).await {
             let tally = poll.round.tally(agreement, |_, status| {
                 let overview = status.as_ref().ok()?.conduct.as_ref();
+                // Under rules 1 there is no overview, and replicas can agree on that too.
                 overview.is_none_or(&is_awaited).then_some(overview)
             });
             if let Tally::Agreed(overview, _) = tally {
                 agreed = Some(overview.cloned());
             }
+            // Continue after agreement until every replica has answered, because the caller needs their
+            // statuses.
             if poll.is_hopeless(needed) || (agreed.is_some() && poll.round.have_all_answered()) {
                 break;
             }

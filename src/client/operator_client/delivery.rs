@@ -65,6 +65,8 @@ impl OperatorClient {
         self.agree_on_outcome(round, root, |_, _| {}).await
     }
 
+    /// Waits until f + 1 replicas report the same outcome of a request. Fails early if so many refuse it that
+    /// this cannot happen.
     async fn agree_on_outcome(
         &self,
         mut round: Round<Delivery>,
@@ -75,26 +77,30 @@ impl OperatorClient {
         round.end_by(self.deadline);
         let mut responses: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
         while let Some((index, delivery)) = round.next().await {
-            if let Delivery::Submitted(response) = delivery
-                && responses.insert(index, response.clone()).as_ref() != Some(response)
-            {
-                progress(&self.replicas[index].url, response);
+            if let Delivery::Submitted(response) = delivery {
+                let previous = responses.insert(index, response.clone());
+                if previous.as_ref() != Some(response) {
+                    progress(&self.replicas[index].url, response);
+                }
             }
             if let Tally::Agreed(outcome, count) = round.tally(agreement, |_, delivery| delivery.outcome()) {
                 return outcome_to_result(outcome, count);
             }
+            // All replicas have answered and their details differ, but they may agree on whether it took
+            // effect.
             if round.final_count() == round.listed()
-                && let Some(known) = find_agreed_effect(&round, agreement)
+                && let Some(result) = find_agreed_effect(&round, agreement)
             {
-                return known;
+                return result;
             }
             let refusals = Vec::from_iter(responses.values().filter(|response| response.is_refusal()));
             if round.listed() - refusals.len() < agreement.needed(round.listed()) {
                 return Err(OperatorClientError::Refused(error_messages(refusals)));
             }
         }
-        if let Some(known) = find_agreed_effect(&round, agreement) {
-            return known;
+        // Time is up, so settle for agreement on whether the request took effect.
+        if let Some(result) = find_agreed_effect(&round, agreement) {
+            return result;
         }
         let errors = error_messages(responses.values());
         match responses.values().filter(|response| **response == SubmitResponse::Taken).count() {
@@ -136,7 +142,8 @@ impl RequestIdentity {
     }
 }
 
-/// Submits the request in `body` until the replica accepts or rejects it, then polls for its outcome.
+/// Submits the request in `body` until the replica accepts or rejects it, then polls for its outcome. `body`
+/// is `None` for a request that was submitted earlier.
 async fn deliver_to(
     replica: Endpoint,
     body: Option<Vec<u8>>,
@@ -156,29 +163,36 @@ async fn deliver_to(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    // Poll even after a refusal, because the request may be committed through another replica.
     let answer = Some(poll_outcome(&replica, &identity).await);
     replies.send(Reply { answer, is_final: true }).await;
 }
 
+/// Long-polls one replica until it has an outcome for the request.
 async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Delivery {
     let RequestIdentity { digest, signer, operator } = identity;
     let limits = ResponseLimits { timeout: RESPONSE_LIMITS.timeout + LONG_POLL, ..RESPONSE_LIMITS };
     let by_digest = format!("{}/{digest}?wait={}", routes::OPERATOR_REQUESTS, LONG_POLL.as_secs());
     let by_signer = format!("{by_digest}&signer={signer}");
-    let mut knows_signers = true;
+    let mut supports_signer_filter = true;
     loop {
-        let response =
-            replica.get_any_status(if knows_signers { &by_signer } else { &by_digest }, limits).await.ok();
+        let response = replica
+            .get_any_status(if supports_signer_filter { &by_signer } else { &by_digest }, limits)
+            .await
+            .ok();
         // Release 0.2.0 refuses the parameter, and keeps only the first outcome for a digest.
-        if knows_signers
+        if supports_signer_filter
             && response.as_ref().is_some_and(|response| response.status == StatusCode::BAD_REQUEST)
         {
-            knows_signers = false;
+            supports_signer_filter = false;
             continue;
         }
         let outcome = response.and_then(|response| serde_json::from_slice(&response.body).ok());
         if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == *digest) {
-            return if knows_signers || operator.as_ref().is_none_or(|name| *name == outcome.operator) {
+            // Without the filter, the outcome may be that of another operator who signed an identical
+            // request.
+            return if supports_signer_filter || operator.as_ref().is_none_or(|name| *name == outcome.operator)
+            {
                 Delivery::Decided(outcome)
             } else {
                 Delivery::Submitted(SubmitResponse::Refused(IDENTICAL_REQUEST.to_owned()))
@@ -188,6 +202,8 @@ async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Deliver
     }
 }
 
+/// Converts an agreed outcome into a result. `OrderedBefore` means that the same request was committed
+/// earlier, and only whether it took effect is still known.
 fn outcome_to_result(
     outcome: &RequestOutcome,
     confirmed_by: usize,

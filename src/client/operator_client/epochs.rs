@@ -57,7 +57,7 @@ impl OperatorClient {
         let successor = async {
             tokio::time::sleep(EPOCH_CHECK_DELAY).await;
             let path = successor_path(root);
-            // A missing root is not a final answer.
+            // Accept any status, so that polling continues after a 404: the root may appear later.
             let mut poll = self.poll(move |replica| {
                 let path = path.clone();
                 async move { replica.get_any_status(&path, RESPONSE_LIMITS).await }
@@ -100,6 +100,8 @@ impl OperatorClient {
         self.post_root("/v1/roots?force=true", before, root, progress).await
     }
 
+    /// Submits `root`, the successor of `before`, to each replica in turn, and waits until its epoch has
+    /// started. Returns the number of replicas that serve it.
     async fn post_root(
         &self,
         route: &str,
@@ -110,16 +112,17 @@ impl OperatorClient {
         let mut responses = BTreeMap::new();
         let mut signed = root.clone();
         let mut is_queued = false;
-        // At most two rounds. A replica that cannot submit the root to consensus until others have accepted
-        // it adds its signature in the first round.
+        // The root may need the signatures of a quorum of replicas before one queues it for consensus. The
+        // first pass collects them, and the second submits the signed root.
         for _ in 0..2 {
             for (index, replica) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
                 let response = match replica.post(route, body).await {
                     Ok(answer) => {
-                        let (is_ordered, more) = parse_root_response(&answer, before, &signed);
-                        is_queued |= is_ordered;
-                        signed = more.unwrap_or(signed);
+                        let (is_queued_here, with_more_signatures) =
+                            parse_root_response(&answer, before, &signed);
+                        is_queued |= is_queued_here;
+                        signed = with_more_signatures.unwrap_or(signed);
                         SubmitResponse::Taken
                     }
                     Err(response) => response,
@@ -133,11 +136,13 @@ impl OperatorClient {
                 break;
             }
         }
+
         let taken = responses.values().filter(|response| **response == SubmitResponse::Taken).count();
         let mut errors = error_messages(responses.values());
         if !is_queued {
             let got = signed.count_accepting_replicas(before.committee());
             let needed = before.committee().size().quorum();
+            // Some replicas signed the root, but too few to queue it.
             if taken > 0 {
                 errors.push(RootRefusal::TooFewAccept { got, needed }.to_string());
             }
@@ -147,6 +152,8 @@ impl OperatorClient {
                 OperatorClientError::Unanswered(errors)
             });
         }
+
+        // The root is queued. Wait until the replicas serve it, which shows that its epoch has started.
         let given = self.replica_count();
         let is_root = |response: &&HttpResponse| {
             Envelope::from_json(&response.body)
@@ -158,10 +165,10 @@ impl OperatorClient {
             let served_by = poll.responses().filter(is_root).count();
             // Replicas that have left the committee no longer respond, so the root may never reach a majority
             // of the given replicas.
-            let all_that_respond =
+            let all_reachable_serve_it =
                 poll.round.have_all_answered() && served_by + poll.pending_count() == given;
             if served_by >= Agreement::Majority.needed(given)
-                || (all_that_respond && served_by >= Agreement::one_honest(before).needed(given))
+                || (all_reachable_serve_it && served_by >= Agreement::one_honest(before).needed(given))
             {
                 return Ok(served_by);
             }
@@ -182,14 +189,16 @@ impl OperatorClient {
             RESPONSE_LIMITS,
         );
         while !poll.round.have_all_answered() && poll.next(|_, _| {}).await {}
-        let all: Vec<OutdatedAgents> =
+        let reports: Vec<OutdatedAgents> =
             poll.responses().filter_map(|answer| serde_json::from_slice(&answer.body).ok()).collect();
-        let targets: BTreeSet<&TargetId> = all.iter().flat_map(|one| &one.targets).collect();
+        let targets: BTreeSet<&TargetId> = reports.iter().flat_map(|report| &report.targets).collect();
         OutdatedAgents {
-            count: all.iter().map(|one| one.count).fold(targets.len(), usize::max),
+            // A replica may count more targets than it lists.
+            count: reports.iter().map(|report| report.count).fold(targets.len(), usize::max),
             targets: targets.into_iter().cloned().collect(),
-            unnamed: all.iter().any(|one| one.unnamed),
-            complete: all.iter().filter(|one| one.complete).count() >= root.committee().size().quorum(),
+            unnamed: reports.iter().any(|report| report.unnamed),
+            complete: reports.iter().filter(|report| report.complete).count()
+                >= root.committee().size().quorum(),
         }
     }
 
@@ -200,7 +209,8 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> ClusterTopology {
         let mut poll = self.poll_status(StatusPart::Targets);
-        // A cluster's only replica has no peer that could report its address.
+        // Start with the addresses in the root, because a cluster's only replica has no peer to report its
+        // address.
         let stated = root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default());
         let mut addresses = Vec::from_iter(stated);
         let mut has_agent = BTreeMap::new();
@@ -215,6 +225,7 @@ impl OperatorClient {
                     address.clone_from(&peer.address);
                 }
             }
+            // A replica reports only its peers, so it takes two responses to cover every address.
             let has_all_addresses = poll.responses().count() > 1 && !addresses.iter().any(String::is_empty);
             if poll.pending_count() == 0 || has_all_addresses {
                 break;
@@ -246,6 +257,7 @@ fn parse_root_response(
     });
     let signatures = |root: &VerifiedRoot| root.count_accepting_replicas(before.committee());
     let is_same_root = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
+    // `accepted` means that the replica has only added its signature.
     let is_queued = status != "accepted";
     (is_queued, signed.filter(|signed| is_same_root(signed) && signatures(signed) > signatures(next)))
 }

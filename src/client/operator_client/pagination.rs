@@ -82,8 +82,8 @@ impl OperatorClient {
         Ok(signed.with_members(members))
     }
 
-    /// Fetches the keys that are bound to each of these targets or patterns' stand-ins. Replicas of earlier releases
-    /// cannot tell, so the result is then empty.
+    /// Fetches the agent keys that each of these targets or patterns accepts now. The result is empty if the
+    /// replicas run an earlier release without this route.
     pub async fn fetch_bound_keys(
         &self,
         names: BTreeSet<TargetId>,
@@ -96,7 +96,8 @@ impl OperatorClient {
         let key_ids = self.fetch_agent_keys(root, |_, _| {}).await?;
         let mut groups: BTreeMap<_, Vec<TargetId>> = BTreeMap::new();
         for name in names {
-            // A name without known keys forms a group of its own.
+            // The group is `Ok` with the key IDs. A name without known keys forms a group of its own, as
+            // `Err`.
             let group = key_ids.get(&name).ok_or_else(|| name.clone());
             groups.entry(group).or_default().push(name);
         }
@@ -105,6 +106,7 @@ impl OperatorClient {
             let path = format!("{}?target={}", routes::AGENT_KEYS, names[0]);
             let mut poll = self.poll(move |replica| fetch_keys_if_served(replica, path.clone()));
             let agreed = poll.confirm(root, |_, _| {}, |keys| Some(keys.clone())).await?;
+            // The replicas lack this route, so asking for the other groups is pointless.
             let Some(BoundKeys { keys }) = agreed else { break };
             let keys =
                 Vec::from_iter(keys.iter().filter_map(|key| PublicKey::from_bytes(key.as_bytes()).ok()));
@@ -167,6 +169,7 @@ impl PageReader {
         Self { replica, read_bytes: 0 }
     }
 
+    /// Fetches and parses one page, unless all pages together exceed the size limit.
     async fn fetch_json<T: DeserializeOwned>(
         &mut self,
         path: &str,
@@ -186,6 +189,7 @@ impl PageReader {
 
     async fn fetch_status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
         let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", RESPONSE_LIMITS).await {
+            // An earlier release has only the unpaged route.
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await;
             }
@@ -203,12 +207,12 @@ impl PageReader {
                 }
             }
             StatusPart::Targets => {
-                let mut query = Some(String::new());
-                while let Some(cursor) = query {
+                let mut next_query = Some(String::new());
+                while let Some(cursor) = next_query {
                     let page: TargetPage =
                         self.fetch_json(&format!("/v1/status/targets{cursor}"), RESPONSE_LIMITS).await?;
                     status.targets.extend(page.targets);
-                    query = page.next.map(|after| format!("?after={after}"));
+                    next_query = page.next.map(|after| format!("?after={after}"));
                 }
             }
             StatusPart::Whole => return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await,
@@ -218,10 +222,11 @@ impl PageReader {
 
     async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
         let mut items = Vec::new();
-        let mut query = Some(String::new());
-        while let Some(cursor) = query {
+        let mut next_query = Some(String::new());
+        while let Some(cursor) = next_query {
             let page: ReviewPage =
                 match self.fetch_json(&format!("/v1/review{cursor}"), RESPONSE_LIMITS).await {
+                    // An earlier release lacks this route, so derive the items from its status.
                     Err(SubmitResponse::Refused(_)) => {
                         return Ok(review_items(&self.fetch_status(StatusPart::Targets).await?)
                             .into_values()
@@ -230,37 +235,38 @@ impl PageReader {
                     page => page?,
                 };
             items.extend(page.items);
-            query = page.next.map(|after| format!("?after={after}"));
+            next_query = page.next.map(|after| format!("?after={after}"));
         }
         Ok(items)
     }
 
     async fn fetch_removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let mut removed = Vec::new();
-        let mut query = Some(String::new());
-        while let Some(cursor) = query {
+        let mut next_query = Some(String::new());
+        while let Some(cursor) = next_query {
             let page: RemovedPage =
                 self.fetch_json(&format!("/v1/removed-targets{cursor}"), RESPONSE_LIMITS).await?;
             removed.extend(page.targets.iter().cloned());
-            query = page.next.map(|after| format!("?after={after}"));
+            next_query = page.next.map(|after| format!("?after={after}"));
         }
         Ok(removed)
     }
 
     async fn fetch_members(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let mut members = Vec::new();
-        let mut query = Some(String::new());
-        while let Some(cursor) = query {
+        let mut next_query = Some(String::new());
+        while let Some(cursor) = next_query {
             let page: MembersPage =
                 self.fetch_json(&format!("{}{cursor}", routes::MEMBERS), RESPONSE_LIMITS).await?;
             members.extend(page.targets.iter().cloned());
-            query = page.next.map(|after| format!("?after={after}"));
+            next_query = page.next.map(|after| format!("?after={after}"));
         }
         Ok(members)
     }
 
     pub(super) async fn fetch_policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
         let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", RESPONSE_LIMITS).await {
+            // An earlier release has only the unpaged route.
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/policies", UNPAGED_RESPONSE_LIMITS).await;
             }
@@ -292,6 +298,7 @@ async fn fetch_if_found<T: DeserializeOwned>(
     parse_json(&replica, &path, &replica.require_success(answer)?.body)
 }
 
+/// Fetches a target's agent keys. Returns `None` for an earlier release, which responds with 404 or 403.
 async fn fetch_keys_if_served(replica: Endpoint, path: String) -> Result<Option<BoundKeys>, SubmitResponse> {
     let answer = replica.get_any_status(&path, RESPONSE_LIMITS).await?;
     if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {

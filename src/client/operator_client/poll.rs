@@ -41,6 +41,7 @@ impl OperatorClient {
         self.poll_resource(Resource::Changing, read)
     }
 
+    /// Starts a task for each replica that calls `read` repeatedly, until the poll is dropped.
     fn poll_resource<A: Send + 'static, F: Future<Output = Result<A, SubmitResponse>> + Send>(
         &self,
         resource: Resource,
@@ -51,6 +52,7 @@ impl OperatorClient {
             async move {
                 loop {
                     let answer = read(replica.clone()).await;
+                    // A final answer is not expected to change. The replica is still polled, in case it does.
                     let is_final = match &answer {
                         Ok(_) => resource == Resource::Immutable,
                         Err(error) => !error.is_retried(),
@@ -87,7 +89,8 @@ impl<A> Poll<A> {
             None => return false,
             Some((index, Ok(_))) => drop(self.failing.remove(&index)),
             Some((index, Err(failure))) => {
-                if self.failing.insert(index) {
+                let has_started_failing = self.failing.insert(index);
+                if has_started_failing {
                     progress(&self.client.replicas[index].url, failure);
                 }
             }
@@ -106,6 +109,7 @@ impl<A> Poll<A> {
         while self.next(&mut progress).await {
             match self.round.tally(agreement, |_, response| part(response.as_ref().ok()?)) {
                 Tally::Agreed(value, count) => return Ok((value, count)),
+                // Too many replicas have refused. A caller that awaits a change keeps polling anyway.
                 Tally::Impossible if !self.outlasts_refusals => break,
                 Tally::Open | Tally::Impossible => {}
             }
@@ -144,6 +148,7 @@ impl<A> Poll<A> {
         OperatorClientError::NoAgreement { needed, troubles: self.errors() }
     }
 
+    /// Returns the replicas' distinct errors. Silence counts as an error only after the deadline.
     pub(super) fn errors(&self) -> Vec<String> {
         let is_late = Instant::now() >= self.client.deadline;
         let error = |index: usize, replica: &Endpoint| match self.round.answer(index) {

@@ -58,6 +58,13 @@ pub struct AwaitingPlan {
     pub awaits: AwaitedApprovals,
 }
 
+/// Whether a shard is known to have a head.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HeadPresence {
+    Certain,
+    Unknown,
+}
+
 impl OperatorClient {
     /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
     /// replicas that fail to respond.
@@ -96,16 +103,18 @@ impl OperatorClient {
             TargetSelection::All(_) => StatusPart::Targets,
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
-        let stops = |status: &StatusSnapshot| Some(collect_active_stops(status, targets));
+        let stops_in = |status: &StatusSnapshot| Some(collect_active_stops(status, targets));
         let (mut stops, confirmed_by) =
-            self.poll_status(part).agree(Agreement::one_honest(root), progress, stops).await?;
+            self.poll_status(part).agree(Agreement::one_honest(root), progress, stops_in).await?;
+        // A status omits removed targets, whose stops come from another route.
         let may_be_removed = match targets {
             TargetSelection::All(_) => true,
             TargetSelection::These(names) => names.len() > stops.len(),
         };
         if may_be_removed {
-            let or_none = |removed: Option<RemovedStops>| Some(removed.unwrap_or_default());
-            let removed = self.fetch_agreed(routes::REMOVED_STOPS.to_owned(), root, or_none).await?;
+            let empty_if_not_found = |removed: Option<RemovedStops>| Some(removed.unwrap_or_default());
+            let removed =
+                self.fetch_agreed(routes::REMOVED_STOPS.to_owned(), root, empty_if_not_found).await?;
             stops.extend(removed.stops.into_iter().filter(|(target, _)| is_selected(targets, target)));
         }
         if let TargetSelection::These(names) = targets
@@ -134,7 +143,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
-        let awaiting = |status: &StatusSnapshot| {
+        let awaiting_plans = |status: &StatusSnapshot| {
             let awaiting =
                 status.targets.iter().filter_map(|TargetStatus { target, seq, plan, awaits, .. }| {
                     awaits.clone().map(|awaits| AwaitingPlan {
@@ -149,7 +158,7 @@ impl OperatorClient {
             awaiting.sort_by(|one, other| one.target.cmp(&other.target));
             Some(awaiting)
         };
-        self.poll_status(StatusPart::Targets).confirm(root, progress, awaiting).await
+        self.poll_status(StatusPart::Targets).confirm(root, progress, awaiting_plans).await
     }
 
     /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
@@ -163,6 +172,7 @@ impl OperatorClient {
         roots: &Roots,
     ) -> Result<Certified<Plan>, OperatorClientError> {
         let AwaitingPlan { target, seq, plan, .. } = awaiting;
+        // `after` is exclusive, so start from the preceding cycle.
         let before = seq.number().saturating_sub(1);
         let path = format!("/v1/plans?target={target}&after={before}");
         let mut poll = self.poll_path(&path, Resource::Changing, RESPONSE_LIMITS);
@@ -186,21 +196,23 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(u64, UnixMillis), OperatorClientError> {
         let quorum = Agreement::Quorum(root.committee().size()).needed(self.replica_count());
-        let enough = Agreement::one_honest(root).needed(self.replica_count());
+        let weak_quorum = Agreement::one_honest(root).needed(self.replica_count());
         let mut poll = self.poll_status(StatusPart::Summary);
-        while poll.next(&mut progress).await && !poll.is_hopeless(enough) {
+        while poll.next(&mut progress).await && !poll.is_hopeless(weak_quorum) {
             let answered = poll.responses().count();
-            if answered >= quorum || (answered >= enough && poll.pending_count() == 0) {
+            // Prefer a quorum of answers, which is more up to date. Settle for f + 1 if no more will arrive.
+            if answered >= quorum || (answered >= weak_quorum && poll.pending_count() == 0) {
                 let counter =
                     |status: &StatusSnapshot| status.counters.get(&key).copied().unwrap_or_default();
                 let mut counters = Vec::from_iter(poll.responses().map(counter));
                 let mut times = Vec::from_iter(poll.responses().map(|status| status.agreed_time_ms));
                 counters.sort_unstable();
                 times.sort_unstable();
-                return Ok((counters[answered - enough], times[answered - enough]));
+                // In ascending order, this index has the (f + 1)th largest value.
+                return Ok((counters[answered - weak_quorum], times[answered - weak_quorum]));
             }
         }
-        Err(poll.no_agreement(enough))
+        Err(poll.no_agreement(weak_quorum))
     }
 
     /// Returns whether a key had reached this counter when the epoch of `root` started, or has since.
@@ -211,6 +223,8 @@ impl OperatorClient {
         root: &VerifiedRoot,
     ) -> Result<bool, OperatorClientError> {
         let has_used = |status: &StatusSnapshot| {
+            // Wait for a replica that is still in an earlier epoch, or has no agreed time yet: its counters
+            // may be old.
             let has_state =
                 status.epoch >= root.committee().epoch() && status.agreed_time_ms > UnixMillis::ZERO;
             has_state.then(|| status.counters.get(&key).is_some_and(|newest| *newest >= counter))
@@ -244,12 +258,14 @@ impl OperatorClient {
     ) -> Result<Vec<Certified<Head>>, OperatorClientError> {
         let mut heads = Vec::new();
         for mark in marks {
-            heads.extend(self.await_head(*mark, root, false).await?);
+            heads.extend(self.await_head(*mark, root, HeadPresence::Certain).await?);
         }
         if marks.is_empty() {
             for shard in 0..=u16::MAX {
                 let mark = HeadMark { shard: Shard::new(shard), number: HeadNumber::ZERO };
-                let Some(head) = self.await_head(mark, root, shard > 0).await? else { break };
+                // The number of shards is unknown, so stop at one without a head. Shard 0 always exists.
+                let presence = if shard == 0 { HeadPresence::Certain } else { HeadPresence::Unknown };
+                let Some(head) = self.await_head(mark, root, presence).await? else { break };
                 heads.push(head);
             }
         }
@@ -257,12 +273,12 @@ impl OperatorClient {
     }
 
     /// Waits for a certified head with the shard in `mark` and at least the head number in `mark`. If
-    /// `may_not_exist` is set, returns `None` once enough replicas report that the shard has no head.
+    /// `presence` is unknown, returns `None` once f + 1 replicas have responded without one.
     async fn await_head(
         &self,
         mark: HeadMark,
         root: &VerifiedRoot,
-        may_not_exist: bool,
+        presence: HeadPresence,
     ) -> Result<Option<Certified<Head>>, OperatorClientError> {
         let mut poll =
             self.poll_path(&format!("/v1/heads?shard={}", mark.shard), Resource::Changing, RESPONSE_LIMITS);
@@ -270,11 +286,13 @@ impl OperatorClient {
         let is_awaited = |head: &Certified<Head>| {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
-        let mut parsed = BTreeSet::new();
+        let mut checked_digests = BTreeSet::new();
         while poll.next(|_, _| {}).await {
-            let new = poll.responses().filter(|answer| parsed.insert(Digest::of(&answer.body)));
-            let head = new.flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
-            let is_confirmed_absent = may_not_exist && poll.responses().count() >= needed;
+            // Verify each distinct response only once.
+            let unchecked =
+                poll.responses().filter(|answer| checked_digests.insert(Digest::of(&answer.body)));
+            let head = unchecked.flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
+            let is_confirmed_absent = presence == HeadPresence::Unknown && poll.responses().count() >= needed;
             if head.is_some() || is_confirmed_absent {
                 return Ok(head);
             }

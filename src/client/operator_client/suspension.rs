@@ -50,6 +50,8 @@ impl OperatorClient {
                 let response = response.map_err(|error| SubmitResponse::Unanswered(error.to_string()))?;
                 let is_suspended = serde_json::from_slice(&response.body)
                     .is_ok_and(|SuspensionResponse { suspended }| suspended == keyid);
+                // 202 means that the request is queued. The next poll sends it again, until the key is
+                // suspended.
                 if is_suspended || response.status == StatusCode::ACCEPTED {
                     Ok(is_suspended)
                 } else {

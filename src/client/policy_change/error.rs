@@ -68,6 +68,7 @@ impl Diagnosis for PolicyChangeError {
             Self::FixedSettings(_, rules) if rules.reconfigures_within_an_epoch() => {
                 "this change needs a new epoch: `quorate cluster propose --help`"
             }
+            // Only older rules get here, under which targets and timing are fixed for an epoch.
             Self::UnknownTarget(_) | Self::FixedSettings(..) => {
                 "changing timing parameters, targets or their limits needs a new root; start from the output of \
                  `quorate policy show`"

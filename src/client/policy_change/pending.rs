@@ -11,6 +11,7 @@ use quorate_knowledge::operator_request::{OperatorAction, VerifiedOperatorReques
 use quorate_types::Digest;
 
 impl PolicyChange {
+    /// Fetches the pending change with this digest from the first replica whose copy reproduces that digest.
     pub async fn fetch_pending(
         cluster: &ClusterConnection,
         digest: Digest,
@@ -38,7 +39,7 @@ const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// Verifies the request in a response, and returns the policy file that it asks for.
 fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis) -> Option<PolicyFile> {
     let PendingChange { request } = serde_json::from_slice(response).ok()?;
-    // A signature outlives the epoch in which it was made.
+    // The request may have been signed in an earlier epoch, so try every root.
     let request = cluster.roots.iter().find_map(|root| {
         let id = root.committee().cluster();
         let epoch = root.committee().epoch();
@@ -55,6 +56,7 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     else {
         return None;
     };
+    // Apply each part of the request to the configuration in force.
     let mut targets = match targets {
         Some(change) => change.targets.apply_to(&in_force.targets).ok()?,
         None => in_force.targets.clone(),

@@ -46,24 +46,28 @@ impl PolicyChange {
     /// Signs the change, and returns how many signatures it still needs, without repeating the change itself.
     pub async fn sign(self, session: &OperatorSession) -> Result<PolicyProgress, PolicyChangeError> {
         session.commit(self.build_request()).await.map_err(|error| {
+            // The replicas could not list removed targets, so the request may wrongly add one of them as new.
             if self.lacks_removed && error.kind() == ErrorKind::Refused {
                 PolicyChangeError::RefusedWithoutRemovedTargets(error)
             } else {
                 error.into()
             }
         })?;
-        let me = session.operator().map_or("", |operator| &operator.name);
+        let operator_name = session.operator().map_or("", |operator| &operator.name);
         // Replicas that have not applied the request yet still serve the previous state.
         let is_reported = |served: &ServedPolicies| {
             let mut signatures = served.status.waiting.iter();
             served.text != self.served.text
-                || signatures.any(|one| one.operator == me && one.policies == self.digest)
+                || signatures
+                    .any(|signature| signature.operator == operator_name && signature.policies == self.digest)
         };
         let served = session.replicas.await_policies(is_reported).await?;
-        let is_changed = served.text != self.served.text;
-        let after = if is_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
+        let have_policies_changed = served.text != self.served.text;
+        // If the policies changed, compare again: either this change took effect, or another one did first.
+        let after =
+            if have_policies_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
         let progress = after.progress(&session.replicas.root);
-        if is_changed && !progress.in_force {
+        if have_policies_changed && !progress.in_force {
             return Err(PolicyChangeError::Overtaken);
         }
         Ok(PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })
@@ -71,13 +75,14 @@ impl PolicyChange {
 }
 
 impl PolicyProgress {
+    /// Works out whether the change is in force, and otherwise who has signed it and who still must or may.
     fn new(wanted: &PolicyChange, root: &VerifiedRoot) -> Self {
         let status = &wanted.served.status;
         let policies = wanted.digest;
         let mut warnings = time_zone_warnings(&wanted.genesis.governance, wall_clock());
         warnings.extend(quorate_config::warnings_under_rules(&wanted.genesis));
         warnings.extend(wanted.cut_off_warning());
-        let settled = Self {
+        let when_in_force = Self {
             policies,
             in_force: true,
             changes: None,
@@ -90,30 +95,33 @@ impl PolicyProgress {
             until_ms: None,
         };
         if wanted.diff.is_empty() {
-            return Self { policies: status.in_force, ..settled };
+            return Self { policies: status.in_force, ..when_in_force };
         }
+
         let now = wall_clock();
         let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
-        let owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
+        let signed_owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
         let (mut must_sign, needed) = wanted.required_owners();
-        must_sign.retain(|owner| !owners.contains(owner.as_str()));
-        let may_sign =
+        must_sign.retain(|owner| !signed_owners.contains(owner.as_str()));
+        let can_sign_policies =
             |key| root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
-        let others = root.operators().iter().filter(|(key, _)| may_sign(*key)).map(|(_, operator)| operator);
+        let eligible =
+            root.operators().iter().filter(|(key, _)| can_sign_policies(*key)).map(|(_, operator)| operator);
         // If only specific owners must sign, signatures from other owners do not count.
-        let helps = |owner: &String| needed > 0 || must_sign.contains(owner);
-        let others = others.filter(|one| helps(&one.owner) && !owners.contains(one.owner.as_str()));
-        let may_sign = others.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();
+        let counts_towards_change = |owner: &String| needed > 0 || must_sign.contains(owner);
+        let eligible = eligible
+            .filter(|one| counts_towards_change(&one.owner) && !signed_owners.contains(one.owner.as_str()));
+        let may_sign = eligible.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();
         Self {
             in_force: false,
             changes: Some(wanted.diff.clone()),
             coverage: wanted.coverage_report(),
             signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
-            owners_missing: needed.saturating_sub(owners.len()).max(must_sign.len()),
+            owners_missing: needed.saturating_sub(signed_owners.len()).max(must_sign.len()),
             must_sign: must_sign.into_iter().collect(),
             may_sign,
             until_ms: signatures.map(|one| one.until_ms).min(),
-            ..settled
+            ..when_in_force
         }
     }
 }

@@ -73,28 +73,30 @@ impl RootFollower {
     /// Returns [`KeyRefused`] if there is none, and f + 1 replicas refuse the client's key.
     pub async fn follow(&mut self) -> Result<bool, KeyRefused> {
         let Self { client, roots, urls, .. } = self;
-        let known = roots.newest_root().committee().epoch();
-        // The caller may cancel this future, and must then see the new roots as a change in its next call.
+        let known_epoch = roots.newest_root().committee().epoch();
+        // Work on copies. If the caller cancels this future, its next call must still report the new roots.
         let mut chain = roots.clone();
         let mut chain_urls = urls.clone();
         let ask = |newest: &VerifiedRoot| {
-            if newest.committee().epoch() > known {
+            if newest.committee().epoch() > known_epoch {
                 update_urls(client, newest, &mut chain_urls);
             }
-            // A root without API addresses may leave fewer than f + 1 of them. The missing ones must still count.
-            let listed = chain_urls.len().max(newest.committee().size().weak_quorum());
-            Round::ask_some((0..listed).map(|index| {
+            // A root without API addresses keeps the earlier URLs, which may be fewer than f + 1. Count the
+            // missing replicas as silent, so that the threshold does not shrink.
+            let replica_count = chain_urls.len().max(newest.committee().size().weak_quorum());
+            Round::ask_some((0..replica_count).map(|index| {
                 let client = client.clone();
                 let address = format!("{}{}", chain_urls.get(index)?, successor_path(newest));
                 Some(async move { client.get(&address, ROOT_LIMITS).await })
             }))
         };
         let mut last_round = append_successors(&mut chain, Agreement::one_honest, ask).await;
-        if chain.newest_root().committee().epoch() > known {
+        if chain.newest_root().committee().epoch() > known_epoch {
             *roots = chain;
             *urls = chain_urls;
             return Ok(true);
         }
+        // There is no new root. Check whether that is because the replicas refused the key.
         let refusal = last_round.agree(Agreement::one_honest(roots.newest_root()), |response| {
             let response = response.as_ref().ok()?;
             (response.status == StatusCode::UNAUTHORIZED).then(|| error_message(response))
@@ -110,6 +112,7 @@ impl RootFollower {
             return false;
         }
         let mut has_adopted = false;
+        // Try the longest chain first.
         while let Some(chain) = chains.pop() {
             if is_served(&self.client, chain.newest_root()).await {
                 self.roots = chain;
@@ -144,6 +147,7 @@ fn chains_in_files(mut chain: Roots, pinned: &Path) -> Vec<Roots> {
 /// Returns whether f + 1 of a root's own replicas serve it.
 async fn is_served(client: &HttpClient, root: &VerifiedRoot) -> bool {
     let urls = pin_replicas(client, root);
+    // `Agreement` would settle for fewer than f + 1 answers if fewer replicas are listed.
     if urls.len() < root.committee().size().weak_quorum() {
         return false;
     }
