@@ -49,7 +49,8 @@ pub(crate) struct DevAgent {
     pub(crate) ready: &'static str,
 }
 
-/// Returns the agents to start. Their worker pools export metrics to `otlp`.
+/// Returns the agents to start: one for all targets of the shared key, or else one for each target whose key
+/// is in the directory. Their worker pools export metrics to `otlp`.
 pub(crate) fn agents_to_start(
     layout: &ClusterLayout,
     genesis: &Genesis,
@@ -61,6 +62,7 @@ pub(crate) fn agents_to_start(
             .map_err(|error| DevError::NotAsFounded { path, why: error_chain(&error) })?
             .public();
         let targets: Vec<&Target> = genesis.targets.iter().filter(|target| target.agent == key).collect();
+        // The shared key may exist only for patterns. The listed targets then have separate keys.
         if !targets.is_empty() {
             return Ok(vec![shared_agent(layout, genesis, &targets, otlp)?]);
         }
@@ -69,9 +71,10 @@ pub(crate) fn agents_to_start(
     Ok(with_key.map(|target| separate_agent(layout, target, otlp)).collect())
 }
 
+/// Returns an agent that serves one target with a simulated worker pool.
 fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAgent {
     let id = &target.id;
-    let own = layout.agent_dir(&target.id);
+    let agent_dir = layout.agent_dir(&target.id);
     DevAgent {
         name: format!("{AGENT_NAME_PREFIX}-{}", id.as_str().replace(['/', ':'], "_")),
         serves: format!("{id} with a worker pool"),
@@ -79,17 +82,18 @@ fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAge
             ("--actuator", "worker-pool".to_owned()),
             ("--target", id.to_string()),
             ("--key", layout.agent_key_path(id).display().to_string()),
-            ("--state-dir", own.join("state").display().to_string()),
-            ("--envelopes", own.join("envelopes").display().to_string()),
+            ("--state-dir", agent_dir.join("state").display().to_string()),
+            ("--envelopes", agent_dir.join("envelopes").display().to_string()),
             ("--slots", initial_slots(target).to_string()),
             ("--otlp", otlp.to_owned()),
             ("--simulated", true.to_string()),
         ],
-        envelopes: [(id.clone(), own.join("envelopes"))].into(),
+        envelopes: [(id.clone(), agent_dir.join("envelopes"))].into(),
         ready: "started",
     }
 }
 
+/// Writes the configuration file of one agent that serves all of `targets`, and returns that agent.
 fn shared_agent(
     layout: &ClusterLayout,
     genesis: &Genesis,
@@ -97,6 +101,7 @@ fn shared_agent(
     otlp: &str,
 ) -> Result<DevAgent, DevError> {
     let owners: BTreeSet<&String> = targets.iter().map(|target| &target.owner).collect();
+    // Export twice per window, but at most once a second.
     let export_interval_ms = (genesis.parameters.window.as_millis() / 2).max(1_000);
     let mut text = format!(
         "# `quorate dev` writes this at each start. `quorate config example --agent` explains every key.\n\
@@ -110,6 +115,7 @@ fn shared_agent(
         Vec::from_iter(owners),
         export_interval_ms,
     );
+    // Targets with the same initial size share one table.
     let mut by_slots: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for target in targets {
         by_slots.entry(initial_slots(target)).or_default().push(target.id.as_str());
@@ -131,7 +137,8 @@ fn shared_agent(
         ready: "serving",
     })
 }
-/// Returns the initial number of slots of a target's worker pool.
+
+/// Returns the initial number of slots of a target's worker pool. It is 1 for a target that has no size.
 const fn initial_slots(target: &Target) -> u32 {
     match target.kind {
         TargetKind::Pool { initial, .. } | TargetKind::Number { initial, .. } => initial,

@@ -64,18 +64,19 @@ pub struct SpawnError {
 
 impl Child {
     /// Starts the current executable as a child with these arguments. Its standard error goes to the `log`
-    /// file.
+    /// file, and its output lines and its exit go to `events`.
     pub(crate) fn start(
         name: &str,
         directory: &Path,
         arguments: &[String],
         log: PathBuf,
-        received: mpsc::Sender<ChildEvent>,
+        events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, SpawnError> {
         let failed = |error| SpawnError { name: name.to_owned(), error };
         let program = std::env::current_exe().map_err(failed)?;
-        let errors = open_log(&log).map_err(failed)?;
+        let log_file = open_log(&log).map_err(failed)?;
         let mut command = Command::new(program);
+        // Settings meant for one process, such as a data directory, must not reach every child.
         for (variable, _) in std::env::vars_os() {
             let text = variable.to_string_lossy();
             if text.starts_with(ENV_PREFIX) && text != INHERITED_ENV_VAR {
@@ -88,7 +89,7 @@ impl Child {
             .env(DATA_DIR_ENV_VAR, directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(errors)
+            .stderr(log_file)
             // With a separate process group, Ctrl-C reaches only this process, which then stops its children
             // in order.
             .process_group(0)
@@ -101,9 +102,9 @@ impl Child {
                 let mut lines = BufReader::with_capacity(MAX_LINE_BYTES, output).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
                     // The receiver is closed during shutdown.
-                    let _ = received.send(ChildEvent::Line { name: name.clone(), line }).await;
+                    let _ = events.send(ChildEvent::Line { name: name.clone(), line }).await;
                 }
-                let _ = received.send(ChildEvent::Exited { name }).await;
+                let _ = events.send(ChildEvent::Exited { name }).await;
             });
         }
         Ok(Self { name: name.to_owned(), log, process })
@@ -133,6 +134,7 @@ impl Child {
 
     /// Asks the child to stop and waits for it. Kills the child if it does not exit in time.
     pub(crate) async fn stop(mut self) {
+        // A child exits when its standard input closes.
         drop(self.process.stdin.take());
         if tokio::time::timeout(STOP_TIMEOUT, self.process.wait()).await.is_err() {
             tracing::warn!(target: LOG_TARGET, child = self.name, "child process did not exit in time; killing it");

@@ -50,10 +50,11 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
-    let differs = match policies {
+    let problem = match policies {
         Ok(Ok(genesis)) => {
-            let now = scale_genesis(&genesis, speed);
-            if now.policies == created.policies && now.targets == created.targets {
+            // The cluster's genesis was scaled for its speed, so the file must be scaled too.
+            let from_file = scale_genesis(&genesis, speed);
+            if from_file.policies == created.policies && from_file.targets == created.targets {
                 return None;
             }
             "has changed since this cluster was created, and editing it has no effect by itself".to_owned()
@@ -64,7 +65,7 @@ fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> 
         Err(error) => format!("is not in use and cannot be loaded: {error}"),
     };
     Some(format!(
-        "{file} {differs}; `quorate policy show` prints the active policies, and `quorate policy apply \
+        "{file} {problem}; `quorate policy show` prints the active policies, and `quorate policy apply \
          {file}` applies the file"
     ))
 }
@@ -149,8 +150,9 @@ impl DevCluster {
     ) -> Result<Self, DevError> {
         let layout = ClusterLayout::new(directory.path().to_owned());
         let ResolvedDevSettings { plan, is_created } = DevSettings::resolve(directory.path(), &config.asked)?;
-        let policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
-        let cluster = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
+        // A new cluster needs its policies, and an existing one has an ID. Exactly one of the two is set.
+        let new_policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
+        let cluster_id = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
         let killed = leftovers::wait_for_orphans(directory.path()).await;
         if killed > 0 {
             show(DevClusterUpdate::Step(format!(
@@ -169,7 +171,7 @@ impl DevCluster {
             event_receiver,
             event_sender,
         };
-        match started.start_all(policies, cluster, interrupted, show).await {
+        match started.start_all(new_policies, cluster_id, interrupted, show).await {
             Ok(info) => {
                 show(DevClusterUpdate::Ready(Box::new(info)));
                 Ok(started)
@@ -181,10 +183,12 @@ impl DevCluster {
         }
     }
 
+    /// Starts Postgres, the replicas, the relay and the agents, each once the previous step is ready.
+    /// `new_policies` is set for a new cluster, and `cluster_id` for an existing one.
     async fn start_all(
         &mut self,
-        policies: Option<PolicyFile>,
-        cluster: Option<Digest>,
+        new_policies: Option<PolicyFile>,
+        cluster_id: Option<Digest>,
         mut interrupted: watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<ReadyInfo, DevError> {
@@ -194,12 +198,13 @@ impl DevCluster {
         }
         let urls = self.database_urls().await?;
         for (index, url) in (0..self.plan.replicas).zip(&urls) {
-            ReplicaDatabase::from_url(index, url)?.ensure_usable(cluster).await?;
+            ReplicaDatabase::from_url(index, url)?.ensure_usable(cluster_id).await?;
         }
         if *interrupted.borrow() {
             return Err(DevError::Interrupted);
         }
-        let genesis = self.write_files(policies, &urls, show)?;
+
+        let genesis = self.write_files(new_policies, &urls, show)?;
         let replicas = pluralize(self.plan.replicas.into(), "replica");
         show(DevClusterUpdate::Step(format!("starting {replicas}")));
         let names = self.start_replicas()?;
@@ -210,11 +215,13 @@ impl DevCluster {
                 format!("http://{api}")
             })
             .collect();
+
         show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
         let relay = BTreeSet::from([RELAY_PROCESS_NAME.to_owned()]);
         self.await_output(RELAY_READY_PREFIX, relay, &mut interrupted, show).await?;
         let envelopes = self.start_agents(&apis, &genesis, &mut interrupted, show).await?;
+
         let status = apis.first().map(|api| format!("{api}/v1/status"));
         let path = self.directory.path().to_owned();
         self.directory.write_lock_info(status).map_err(|error| DevError::Write { path, error })?;
@@ -227,6 +234,7 @@ impl DevCluster {
             root: self.layout.root_path(),
             envelopes,
             logs: self.log_directory(),
+            // The URLs of an external Postgres may contain passwords.
             databases: if self.postgres.is_some() { urls } else { Vec::new() },
         })
     }
@@ -264,10 +272,11 @@ impl DevCluster {
         Ok(urls)
     }
 
-    /// Creates the cluster if it does not exist yet, and writes the files that may change between runs.
+    /// Writes the settings and database URLs, which may change between runs, and returns the genesis. Creates
+    /// the cluster from `new_policies` if they are given, and otherwise updates the replicas' files.
     fn write_files(
         &self,
-        policies: Option<PolicyFile>,
+        new_policies: Option<PolicyFile>,
         urls: &[String],
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Genesis, DevError> {
@@ -285,16 +294,18 @@ impl DevCluster {
                 ReplicaLocation { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
             })
             .collect();
-        let Some(policies) = policies else {
+
+        let Some(policies) = new_policies else {
             write_replica_files(layout, &replicas)?;
             let genesis = PolicyFile::read(&layout.genesis_path())?.genesis(&GenesisDefaults::default())?;
             if let Some(path) = &plan.policy
-                && let Some(reported) = policy_change_warning(path, &genesis, plan.speed.parse()?)
+                && let Some(warning) = policy_change_warning(path, &genesis, plan.speed.parse()?)
             {
-                show(DevClusterUpdate::Step(reported));
+                show(DevClusterUpdate::Step(warning));
             }
             return Ok(genesis);
         };
+
         let now = clock::wall_clock();
         let bootstrap = BootstrapConfig {
             folder: self.directory.path().to_owned(),
@@ -366,7 +377,8 @@ impl DevCluster {
     ) -> Result<BTreeMap<TargetId, PathBuf>, DevError> {
         let mut envelopes = BTreeMap::new();
         let mut names = BTreeSet::new();
-        let mut ready = "";
+        // All agents of a cluster are of one kind, so they emit the same event when they are ready.
+        let mut ready_event = "";
         if !self.config.agents {
             return Ok(envelopes);
         }
@@ -381,12 +393,13 @@ impl DevCluster {
             self.start_child(&agent.name, &arguments)?;
             envelopes.extend(agent.envelopes);
             names.insert(agent.name);
-            ready = agent.ready;
+            ready_event = agent.ready;
         }
-        let mut others =
+
+        let mut external_targets =
             genesis.targets.iter().map(|target| &target.id).filter(|id| !envelopes.contains_key(*id));
-        if let Some(first) = others.next() {
-            let have = match others.count() {
+        if let Some(first) = external_targets.next() {
+            let have = match external_targets.count() {
                 0 => "has an external agent".to_owned(),
                 more => format!("and {more} more targets have external agents"),
             };
@@ -394,7 +407,7 @@ impl DevCluster {
                 "{first} {have} in the policy file; `quorate dev` does not start external agents"
             )));
         }
-        self.await_output(&event_json_fragment(ready), names, interrupted, show).await?;
+        self.await_output(&event_json_fragment(ready_event), names, interrupted, show).await?;
         Ok(envelopes)
     }
 
@@ -402,10 +415,10 @@ impl DevCluster {
         self.config.otlp_traces.iter().flat_map(|url| ["--otlp-traces".to_owned(), url.clone()]).collect()
     }
 
-    /// Waits until each child in `missing` has printed a line that contains `output`.
+    /// Waits until each child in `missing` has printed a line that contains `ready_marker`.
     async fn await_output(
         &mut self,
-        output: &str,
+        ready_marker: &str,
         mut missing: BTreeSet<String>,
         interrupted: &mut watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
@@ -418,10 +431,11 @@ impl DevCluster {
             };
             match received {
                 Ok(Some(ChildEvent::Line { name, line })) => {
+                    // Any output shows that a starting child makes progress, so the timeout starts again.
                     if missing.contains(&name) {
                         deadline = Instant::now() + READY_TIMEOUT;
                     }
-                    if line.contains(output) {
+                    if line.contains(ready_marker) {
                         missing.remove(&name);
                     }
                     show(DevClusterUpdate::Event { name, json: line });
@@ -466,23 +480,25 @@ impl DevCluster {
                 Ok(Some(ChildEvent::Exited { name })) => {
                     return DevClusterUpdate::Step(self.exit_message(&name));
                 }
+                // No output arrived in time, so check Postgres again.
                 Ok(None) | Err(_) => {}
             }
         }
     }
 
+    /// Describes a child's exit and how to restart it. Only a replica can be restarted on its own.
     fn exit_message(&mut self, name: &str) -> String {
-        let config = (0..self.plan.replicas)
+        let replica_config = (0..self.plan.replicas)
             .find(|index| ReplicaIndex::new(*index).to_string() == name)
             .map(|index| self.layout.replica_config_path(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
         let how =
             child.and_then(Child::exit_status).unwrap_or_else(|| "its standard output is closed".to_owned());
-        match config {
-            Some(config) => format!(
+        match replica_config {
+            Some(replica_config) => format!(
                 "{name} exited ({how}); the other processes keep running. To restart it: quorate run \
                  --config {}",
-                config.display()
+                replica_config.display()
             ),
             None => {
                 format!(
@@ -496,6 +512,7 @@ impl DevCluster {
     /// Stops all processes: first the agents, then the relay, the replicas and Postgres. Each step has a
     /// timeout.
     pub async fn stop(mut self, show: &mut impl FnMut(DevClusterUpdate)) {
+        // Nothing reads the events any more, and a full queue would block the children's output.
         self.event_receiver.close();
         let (agents, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.children)
             .into_iter()
@@ -507,10 +524,10 @@ impl DevCluster {
                 continue;
             }
             show(DevClusterUpdate::Step(format!("stopping {what}")));
-            let ending: Vec<_> = children.into_iter().map(Child::stop).map(tokio::spawn).collect();
-            for ended in ending {
+            let stop_tasks: Vec<_> = children.into_iter().map(Child::stop).map(tokio::spawn).collect();
+            for task in stop_tasks {
                 // The task only stops a child and does not panic. The child is also killed on drop.
-                let _ = ended.await;
+                let _ = task.await;
             }
         }
         if let Some(postgres) = self.postgres.take() {

@@ -68,6 +68,7 @@ impl FromStr for DatabaseTemplate {
             return Err(DatabaseTemplateError::NoPlaceholder);
         }
         let template = Self(text.to_owned());
+        // Validate the template through the URL of the first replica.
         let options: PgConnectOptions = match template.url(0).parse() {
             Ok(options) => options,
             Err(sqlx::Error::Configuration(why)) => {
@@ -163,8 +164,8 @@ impl ReplicaDatabase {
             database: self.redacted_url(),
             why: error_message(&error),
         })?;
-        let Some((its_cluster, replica)) = owner else { return Ok(()) };
-        let is_same_cluster = cluster.is_some_and(|cluster| its_cluster == cluster.as_bytes());
+        let Some((owner_cluster, replica)) = owner else { return Ok(()) };
+        let is_same_cluster = cluster.is_some_and(|cluster| owner_cluster == cluster.as_bytes());
         if is_same_cluster && replica == i32::from(self.replica.as_u16()) {
             return Ok(());
         }
@@ -173,10 +174,11 @@ impl ReplicaDatabase {
             name: self.name().to_owned(),
             expected: self.replica,
             replica: format!("r{replica}"),
-            cluster: base16ct::lower::encode_string(its_cluster.get(..8).unwrap_or(&its_cluster)),
+            cluster: base16ct::lower::encode_string(owner_cluster.get(..8).unwrap_or(&owner_cluster)),
         })
     }
 
+    /// Creates the replica's database through the server's maintenance database, and connects to it.
     async fn create(&self) -> Result<PgConnection, DevDatabaseError> {
         let not_created = |error: sqlx::Error| DevDatabaseError::NotCreated {
             database: self.redacted_url(),
@@ -186,6 +188,7 @@ impl ReplicaDatabase {
         let mut maintenance = self.address.clone();
         maintenance.options = maintenance.options.database(MAINTENANCE_DATABASE);
         let mut connection = connect(&maintenance).await.map_err(not_created)?;
+        // An identifier cannot be a bound parameter, so it is quoted, with its own quotes doubled.
         let name = self.name().replace('"', "\"\"");
         let statement =
             AssertSqlSafe(format!("CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING 'UTF8'"));

@@ -62,6 +62,7 @@ impl DevDirectory {
         let path = path.canonicalize().map_err(failed)?;
         let file = path.join("lock");
         let unusable = |error| DevDirectoryError::Unusable { path: file.clone(), error };
+        // Do not truncate: the file describes the current holder, if there is one.
         let opened = File::options().create(true).truncate(false).read(true).write(true).open(&file);
         let mut lock_file = opened.map_err(unusable)?;
         let Some(lock) = FileLock::try_acquire(&lock_file).map_err(unusable)? else {
@@ -103,6 +104,7 @@ pub(crate) fn open_log(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
+/// Returns the part of an error message that names the lock's holder and how to stop it.
 fn describe_lock_holder(lock: &mut File) -> String {
     let mut text = String::new();
     // The contents are used only in an error message, which omits them if they cannot be read.

@@ -25,31 +25,34 @@ pub(crate) async fn wait_for_orphans(directory: &Path) -> usize {
     wait_for_orphans_within(directory, ORPHAN_EXIT_TIMEOUT).await
 }
 
+/// Waits up to `patience` for the orphans to exit, then kills them. Returns how many were killed.
 async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize {
-    let until = tokio::time::Instant::now() + patience;
+    let deadline = tokio::time::Instant::now() + patience;
     loop {
-        let left = find_processes(directory);
-        if left.is_empty() {
+        let orphans = find_processes(directory);
+        if orphans.is_empty() {
             return 0;
         }
-        if tokio::time::Instant::now() >= until {
+        if tokio::time::Instant::now() >= deadline {
             return kill_orphans(directory).await;
         }
         tokio::time::sleep(ORPHAN_POLL_INTERVAL).await;
     }
 }
 
+/// Kills the orphans until none is left or the timeout expires, and returns their number.
 async fn kill_orphans(directory: &Path) -> usize {
     let mut killed = 0;
-    // A process that is blocked on disk I/O cannot be killed. Later checks then report the ports and locks
-    // that it holds.
+    // The attempts are limited, because a process that is blocked on disk I/O cannot be killed. Later checks
+    // then report the ports and locks that it holds.
     for _ in 0..ORPHAN_EXIT_TIMEOUT.as_millis() / ORPHAN_POLL_INTERVAL.as_millis() {
-        let left = find_processes(directory);
-        if left.is_empty() {
+        let orphans = find_processes(directory);
+        if orphans.is_empty() {
             break;
         }
-        killed = killed.max(left.len());
-        for pid in left {
+        // A process can appear in several passes, so a sum would count it twice.
+        killed = killed.max(orphans.len());
+        for pid in orphans {
             // An error means that the process has already exited.
             let _ = kill_process(pid, Signal::KILL);
         }
@@ -58,6 +61,7 @@ async fn kill_orphans(directory: &Path) -> usize {
     killed
 }
 
+/// Returns the other live processes whose environment marks them as children of a cluster in `directory`.
 fn find_processes(directory: &Path) -> Vec<Pid> {
     let mark = [DATA_DIR_ENV_VAR.as_bytes(), b"=", directory.as_os_str().as_bytes()].concat();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -74,28 +74,29 @@ impl ProcessPlant {
             .spawn()?;
         // Each stream has a separate thread, so that the caller can time out on a plant that neither reads
         // nor writes.
-        let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_REQUESTS);
+        let (orders, order_receiver) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_REQUESTS);
         if let Some(mut stdin) = child.stdin.take() {
             thread::spawn(move || {
                 // Write errors are ignored, because the reader thread detects that the plant has exited.
-                while let Ok(order) = unread.recv()
+                while let Ok(order) = order_receiver.recv()
                     && stdin.write_all(&order).and_then(|()| stdin.flush()).is_ok()
                 {}
             });
         }
         // The channel buffers one line, so a plant that writes more than it was asked for blocks on its pipe.
-        let (lines, answers) = mpsc::sync_channel(1);
+        let (answer_sender, answers) = mpsc::sync_channel(1);
         if let Some(stdout) = child.stdout.take() {
             thread::spawn(move || {
                 let mut reader = BufReader::new(stdout);
                 loop {
                     let line = read_line(&mut reader);
+                    // The end of the output, a read error and an overlong line all lack a terminator.
                     let is_last = !matches!(&line, Ok(line) if line.ends_with(b"\n"));
                     let is_blank = matches!(&line, Ok(line) if line.trim_ascii().is_empty());
                     if is_blank && !is_last {
                         continue;
                     }
-                    if lines.send(line).is_err() || is_last {
+                    if answer_sender.send(line).is_err() || is_last {
                         return;
                     }
                 }
@@ -129,6 +130,7 @@ impl ProcessPlant {
             Ok(Ok(line)) if line.len() > MAX_LINE_BYTES => Err(PlantReadError::TooLong),
             // The last line may have no terminator.
             Ok(Ok(line)) if !line.is_empty() => Ok(line.trim_ascii_end().to_vec()),
+            // An empty read is the end of the output.
             Ok(Ok(_) | Err(_)) | Err(RecvTimeoutError::Disconnected) => Err(PlantReadError::Closed),
             Err(RecvTimeoutError::Timeout) => Err(PlantReadError::TimedOut),
         }
@@ -144,6 +146,7 @@ impl ProcessPlant {
         // process.
         let has_ended = |group: Option<Pid>| {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+            // `Ok(None)` means that the process is still running.
             group.is_none_or(|pid| !matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
         };
         while waited < EXIT_TIMEOUT && !has_ended(self.process_group_id()) {
@@ -179,12 +182,14 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
 }
 
 impl BacktestPlant for ProcessPlant {
+    /// Sends one order to the plant, and waits for its answer.
     fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
         self.line += 1;
-        let number = self.line;
+        let line_number = self.line;
         let time_out = self.time_out.as_millis();
-        let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
-        if let Err(TrySendError::Full(_)) = taken {
+        let sent = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
+        // A closed channel is not reported here. The read below finds that the plant has exited.
+        if let Err(TrySendError::Full(_)) = sent {
             let why = format!(
                 "the plant (the --plant command) does not read its standard input: {MAX_UNREAD_REQUESTS} \
                      input lines are waiting"
@@ -193,14 +198,14 @@ impl BacktestPlant for ProcessPlant {
         }
         match self.receive_answer() {
             Ok(line) => {
-                PlantAnswer::read(number, &line, span).map_err(|error| PlantFailure(error.to_string()))
+                PlantAnswer::read(line_number, &line, span).map_err(|error| PlantFailure(error.to_string()))
             }
             Err(PlantReadError::TooLong) => Err(PlantFailure(format!(
-                "output line {number} of the plant (the --plant command) is longer than \
+                "output line {line_number} of the plant (the --plant command) is longer than \
                      {MAX_LINE_BYTES} bytes, the limit for one answer"
             ))),
             Err(PlantReadError::TimedOut) => Err(PlantFailure(format!(
-                "the plant did not write line {number} within {time_out} ms (--timeout); the plant \
+                "the plant did not write line {line_number} within {time_out} ms (--timeout); the plant \
                      (the --plant command) must answer each input line with one line and flush it (in \
                      Python: print(.., flush=True))"
             ))),
@@ -214,7 +219,7 @@ impl BacktestPlant for ProcessPlant {
                     ));
                 }
                 Err(PlantFailure(format!(
-                    "the plant (the --plant command) exited before it wrote line {number} ({how})"
+                    "the plant (the --plant command) exited before it wrote line {line_number} ({how})"
                 )))
             }
         }

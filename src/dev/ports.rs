@@ -63,10 +63,10 @@ pub(crate) fn check_ports_free(
     base_port: u16,
     otlp_port: u16,
 ) -> Result<(), PortsInUseError> {
-    let mut count = 0u16;
+    let mut replica_port_count = 0u16;
     let mut taken = Vec::new();
     for (address, flag) in addresses {
-        count = count.saturating_add(u16::from(flag == "--base-port"));
+        replica_port_count = replica_port_count.saturating_add(u16::from(flag == "--base-port"));
         if let Err(error) = TcpListener::bind(address) {
             taken.push(UnavailablePort { address, flag, why: describe_bind_error(address, &error) });
         }
@@ -74,7 +74,7 @@ pub(crate) fn check_ports_free(
     if taken.is_empty() {
         return Ok(());
     }
-    let instead = suggest_free_ports(&taken, base_port, count, otlp_port);
+    let instead = suggest_free_ports(&taken, base_port, replica_port_count, otlp_port);
     Err(PortsInUseError { taken, instead })
 }
 
@@ -88,15 +88,17 @@ fn suggest_free_ports(
     let host = taken[0].address.ip();
     let moves_replicas = taken.iter().any(|taken| taken.flag == "--base-port");
     let moves_relay = taken.iter().any(|taken| taken.flag == "--otlp-port");
-    let base = if moves_replicas { next_free_base_port(host, base_port, count)? } else { base_port };
-    let replica_ports = base..base.saturating_add(count);
+    let suggested_base =
+        if moves_replicas { next_free_base_port(host, base_port, count)? } else { base_port };
+    let replica_ports = suggested_base..suggested_base.saturating_add(count);
+    // The suggested range would collide with the relay's port.
     if !moves_relay && replica_ports.contains(&otlp_port) {
         return None;
     }
 
     let mut flags = Vec::new();
     if moves_replicas {
-        flags.push(format!("--base-port {base}"));
+        flags.push(format!("--base-port {suggested_base}"));
     }
     let mut later_ports = (otlp_port..=u16::MAX).skip(1).filter(|port| !replica_ports.contains(port));
     if moves_relay && let Some(port) = later_ports.find(|port| is_port_free(host, *port)) {
@@ -134,19 +136,20 @@ fn describe_bind_error(address: SocketAddr, error: &io::Error) -> String {
 /// Returns the ID and name of the process that listens on a port. Returns `None` if it is not visible, as
 /// with other users' processes.
 fn listening_process(proc: &Path, port: u16) -> Option<(u32, String)> {
+    // The kernel's tables map the port to a socket inode, to which one of the process's descriptors links.
     let inode = ["net/tcp", "net/tcp6"].iter().find_map(|table| {
         let text = fs::read_to_string(proc.join(table)).ok()?;
         text.lines().find_map(|line| listening_inode(line, port)).map(str::to_owned)
     })?;
-    let link = format!("socket:[{inode}]");
-    let holds = |pid: &u32| {
+    let socket_link = format!("socket:[{inode}]");
+    let has_socket_open = |pid: &u32| {
         let descriptors = fs::read_dir(proc.join(pid.to_string()).join("fd"));
         let mut links = descriptors.into_iter().flatten().flatten().map(|entry| fs::read_link(entry.path()));
-        links.any(|target| target.is_ok_and(|target| target.as_os_str() == link.as_str()))
+        links.any(|target| target.is_ok_and(|target| target.as_os_str() == socket_link.as_str()))
     };
     let entries = fs::read_dir(proc).ok()?.flatten();
     let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let pid = pids.find(holds)?;
+    let pid = pids.find(has_socket_open)?;
     let name = fs::read_to_string(proc.join(pid.to_string()).join("comm")).ok()?;
     Some((pid, name.trim_end().to_owned()))
 }
@@ -155,6 +158,7 @@ fn listening_process(proc: &Path, port: u16) -> Option<(u32, String)> {
 fn listening_inode(line: &str, port: u16) -> Option<&str> {
     /// `TCP_LISTEN` in the kernel's table.
     const TCP_LISTEN: &str = "0A";
+    // The first fields are the slot, the local address, the remote address and the state.
     let mut fields = line.split_whitespace();
     let (_, local_port) = fields.nth(1)?.rsplit_once(':')?;
     let listens = fields.nth(1)? == TCP_LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);

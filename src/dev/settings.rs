@@ -145,29 +145,32 @@ impl DevSettings {
     ) -> Result<ResolvedDevSettings, DevSettingsError> {
         let layout = ClusterLayout::new(directory.to_owned());
         let is_created = layout.root_path().exists();
-        let made = Self::read(directory)?;
-        if is_created && made.is_none() {
+        let saved = Self::read(directory)?;
+        if is_created && saved.is_none() {
             return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
         }
+        // A journal shows that a cluster has run here, so a new one must not be created on top of it.
         if !is_created && any_replica_has_file(&layout, "journal") {
             return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
         }
-        if is_created && let Some(made) = &made {
-            made.check_unchanged(directory, asked)?;
-            let moves_ports = asked.base_port.is_some_and(|port| port != made.base_port);
-            // Once the first epoch has ended, the root contains the replicas' addresses.
+        if is_created && let Some(saved) = &saved {
+            saved.check_unchanged(directory, asked)?;
+            let moves_ports = asked.base_port.is_some_and(|port| port != saved.base_port);
+            // The file `ended-1` marks the end of the first epoch. Later roots contain the replicas'
+            // addresses.
             if moves_ports && any_replica_has_file(&layout, "ended-1") {
                 return Err(DevSettingsError::PortsInRoot {
                     directory: directory.to_owned(),
-                    base_port: made.base_port,
+                    base_port: saved.base_port,
                 });
             }
         }
-        let plan = Self::merge_with_options(made, asked);
+        let plan = Self::merge_with_options(saved, asked);
         plan.check_ports()?;
         Ok(ResolvedDevSettings { plan, is_created })
     }
 
+    /// Reads `dev.json`. Returns `None` if it does not exist.
     fn read(directory: &Path) -> Result<Option<Self>, DevSettingsError> {
         let path = Self::settings_path(directory);
         let text = match fs::read_to_string(&path) {
@@ -179,12 +182,13 @@ impl DevSettings {
             path: path.clone(),
             why: error.to_string(),
         };
-        let any: DevVersionHeader = serde_json::from_str(&text).map_err(damaged)?;
-        if any.version != DIRECTORY_FORMAT_VERSION {
+        // Check the version first, so that another format is not reported as a damaged file.
+        let header: DevVersionHeader = serde_json::from_str(&text).map_err(damaged)?;
+        if header.version != DIRECTORY_FORMAT_VERSION {
             return Err(DevSettingsError::OtherVersion {
                 folder: directory.to_owned(),
-                made: any.version,
-                made_by: any.made_by.unwrap_or_else(|| "of an earlier version".to_owned()),
+                made: header.version,
+                made_by: header.made_by.unwrap_or_else(|| "of an earlier version".to_owned()),
             });
         }
         serde_json::from_str(&text).map(Some).map_err(damaged)
@@ -198,15 +202,16 @@ impl DevSettings {
         } else {
             asked.policy.as_ref().map(|path| path.display().to_string())
         };
-        let own = self.policy.as_ref().map_or("the default policies".to_owned(), |path| {
+        let saved_policy = self.policy.as_ref().map_or("the default policies".to_owned(), |path| {
             format!("{} (saved as genesis.toml)", path.display())
         });
-        let kept = [
+        // Each entry has the flag, the saved value, and the value on the command line, if any.
+        let fixed_settings = [
             ("--replicas", self.replicas.to_string(), replicas),
             ("--speed", self.speed.clone(), asked.speed.clone()),
-            ("--policy", own, other_policy),
+            ("--policy", saved_policy, other_policy),
         ];
-        for (name, made, asked) in kept {
+        for (name, made, asked) in fixed_settings {
             if let Some(asked) = asked.filter(|asked| *asked != made) {
                 return Err(DevSettingsError::MadeOtherwise {
                     folder: directory.to_owned(),
@@ -219,8 +224,9 @@ impl DevSettings {
         Ok(())
     }
 
-    fn merge_with_options(made: Option<Self>, asked: &DevOptions) -> Self {
-        let made = made.unwrap_or_else(|| Self {
+    /// Returns the saved settings, or else the defaults, overridden by the options on the command line.
+    fn merge_with_options(saved: Option<Self>, asked: &DevOptions) -> Self {
+        let saved = saved.unwrap_or_else(|| Self {
             version: DIRECTORY_FORMAT_VERSION,
             made_by: env!("CARGO_PKG_VERSION").to_owned(),
             replicas: 4,
@@ -231,16 +237,17 @@ impl DevSettings {
             policy: None,
         });
         Self {
-            replicas: asked.replicas.unwrap_or(made.replicas),
-            base_port: asked.base_port.unwrap_or(made.base_port),
-            otlp_port: asked.otlp_port.unwrap_or(made.otlp_port),
-            speed: asked.speed.clone().unwrap_or(made.speed),
-            database: if asked.database.is_some() { DatabaseKind::External } else { made.database },
-            policy: asked.policy.clone().or(made.policy),
-            ..made
+            replicas: asked.replicas.unwrap_or(saved.replicas),
+            base_port: asked.base_port.unwrap_or(saved.base_port),
+            otlp_port: asked.otlp_port.unwrap_or(saved.otlp_port),
+            speed: asked.speed.clone().unwrap_or(saved.speed),
+            database: if asked.database.is_some() { DatabaseKind::External } else { saved.database },
+            policy: asked.policy.clone().or(saved.policy),
+            ..saved
         }
     }
 
+    /// Checks that the replicas' ports, two for each, end by port 65535 and do not include the relay's.
     fn check_ports(&self) -> Result<(), DevSettingsError> {
         let Self { replicas, base_port, otlp_port, .. } = *self;
         let last = base_port.checked_add(replicas.saturating_mul(2).saturating_sub(1));

@@ -62,17 +62,20 @@ pub(super) struct PostgresDirectory {
 }
 
 impl PostgresDirectory {
+    /// Creates the data and socket directories if they are missing, and checks that `user` can use them.
     pub(super) fn prepare(data_dir: &Path, user: ServerUser) -> Result<Self, PostgresError> {
         if !data_dir.exists() {
             fs::create_dir_all(data_dir).map_err(io_error("create", data_dir))?;
+            // Other users may traverse the directory, but not list it.
             set_owner_and_mode(data_dir, user, 0o711)?;
         }
         let data_dir = data_dir.canonicalize().map_err(io_error("resolve", data_dir))?;
-        // Another user must create nothing here, or the owner's next start would fail.
+        // Reject another user's data before creating anything here, or that user's next start would fail.
         let cluster = data_dir.join("cluster");
         if cluster.metadata().is_ok_and(|metadata| metadata.uid() != user.uid()) {
             return Err(PostgresError::ForeignFolder { folder: cluster, uid: user.uid() });
         }
+        // The server may run as another user, who must be able to traverse every parent directory.
         for directory in data_dir.ancestors() {
             let metadata = directory.metadata().map_err(io_error("read the metadata of", directory))?;
             if !user.has_search_permission(&metadata) {
@@ -90,6 +93,8 @@ impl PostgresDirectory {
         let owner =
             FileLock::try_acquire(&self.open_lock("lock")?).map_err(io_error("lock", &self.data_dir))?;
         let owner = owner.ok_or_else(|| PostgresError::InUse(self.data_dir.clone()))?;
+        // Child processes inherit this second lock, so it stays held until those of an earlier run have
+        // exited.
         let workers = self.open_lock("workers.lock")?;
         let until = tokio::time::Instant::now() + OLD_SERVER_EXIT_TIMEOUT;
         while !try_lock(&workers, &self.data_dir)? {
@@ -115,10 +120,10 @@ impl PostgresDirectory {
         let pid_file = self.cluster.join("postmaster.pid");
         let text = fs::read_to_string(&pid_file).unwrap_or_default();
         let pid = text.lines().next().unwrap_or_default().trim().to_owned();
-        // A server's working directory is its data directory. The working directory of another user's process
-        // is not readable.
-        let works_in = fs::read_link(Path::new("/proc").join(&pid).join("cwd"));
-        if !pid.is_empty() && works_in.is_ok_and(|directory| directory == self.cluster) {
+        // The PID may have been reused. It is still the server's if its working directory is the data
+        // directory.
+        let working_directory = fs::read_link(Path::new("/proc").join(&pid).join("cwd"));
+        if !pid.is_empty() && working_directory.is_ok_and(|directory| directory == self.cluster) {
             let mut command = self.user.command_as_user(&binaries.program("pg_ctl"), &self.data_dir);
             command.args(["stop", "--mode", "fast", "--silent", "--pgdata"]).arg(&self.cluster);
             return run_program("pg_ctl", command).await;
@@ -145,6 +150,7 @@ impl PostgresDirectory {
             return ensure_private_directory(&self.cluster, self.user);
         }
         let unfinished = self.data_dir.join("cluster.unfinished");
+        // An earlier `initdb` was interrupted.
         if unfinished.exists() {
             fs::remove_dir_all(&unfinished).map_err(io_error("remove", &unfinished))?;
         }
@@ -163,6 +169,7 @@ impl PostgresDirectory {
         fs::rename(&unfinished, &self.cluster).map_err(io_error("rename", &unfinished))
     }
 
+    /// Returns the command that runs the server on a Unix socket only, and starts a new log file for it.
     pub(super) fn server_command(
         &self,
         binaries: &PostgresBinaries,

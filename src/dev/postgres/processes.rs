@@ -47,13 +47,15 @@ pub(super) struct PostgresProcesses {
 }
 
 impl PostgresProcesses {
+    /// Starts the shutdown helper, and then the server.
     pub(super) fn spawn(
         directory: &PostgresDirectory,
         binaries: &PostgresBinaries,
         lifetime: DataLifetime,
         locks: &DirectoryLocks,
     ) -> Result<Self, PostgresError> {
-        let removed = match lifetime {
+        let directory_to_delete = match lifetime {
+            // The script deletes nothing if this argument is empty.
             DataLifetime::Persistent => Path::new(""),
             DataLifetime::Temporary => &directory.data_dir,
         };
@@ -64,8 +66,9 @@ impl PostgresProcesses {
             .command_as_user(Path::new("/bin/sh"), &directory.data_dir)
             .args(["-c", SHUTDOWN_SCRIPT, "quorate-postgres-lifeline"])
             .args([&binaries.program("pg_ctl"), &directory.cluster, &directory.socket])
-            .arg(removed)
+            .arg(directory_to_delete)
             .stdin(Stdio::piped())
+            // The helper holds the lock through this descriptor until it exits.
             .stdout(locks.clone_worker_lock()?)
             .stderr(Stdio::null())
             .spawn()

@@ -64,6 +64,7 @@ impl PrivatePostgres {
         Self::start_in(&std::env::temp_dir().join(name), DataLifetime::Temporary).await
     }
 
+    /// Locks and initializes the directory, starts the server, and waits until it accepts connections.
     async fn start_in(data_dir: &Path, lifetime: DataLifetime) -> Result<Self, PostgresError> {
         let binaries = PostgresBinaries::find()?;
         let user = ServerUser::for_current_process();
@@ -78,6 +79,7 @@ impl PrivatePostgres {
             let mut server = Self { socket_directory: directory.socket.clone(), processes, _locks: locks };
             match server.wait_until_ready(&directory).await {
                 Ok(()) => return Ok(server),
+                // Processes of a killed server are still exiting, so try again while keeping the locks.
                 Err(PostgresError::Failed { output, .. })
                     if output.contains(OLD_SERVER_RUNNING_MESSAGE) && tokio::time::Instant::now() < until =>
                 {
@@ -88,6 +90,7 @@ impl PrivatePostgres {
         }
     }
 
+    /// Waits until the server accepts a connection. Fails if it exits first, or after `START_TIMEOUT`.
     async fn wait_until_ready(&mut self, directory: &PostgresDirectory) -> Result<(), PostgresError> {
         let url = self.url("postgres");
         let attempts = START_TIMEOUT.as_millis() / START_POLL_INTERVAL.as_millis();
@@ -134,9 +137,10 @@ impl PrivatePostgres {
     /// # Errors
     /// Returns [`EnsureDatabaseError`] if the name would need quoting or the server returns an error.
     pub async fn ensure_database(&self, name: &str) -> Result<(), EnsureDatabaseError> {
+        // The name goes into SQL unquoted, and Postgres limits identifiers to 63 bytes.
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-        let starts_well = name.bytes().next().is_some_and(|byte| byte.is_ascii_lowercase());
-        if !starts_well || name.len() > 63 || !name.bytes().all(allowed) {
+        let starts_with_letter = name.bytes().next().is_some_and(|byte| byte.is_ascii_lowercase());
+        if !starts_with_letter || name.len() > 63 || !name.bytes().all(allowed) {
             return Err(EnsureDatabaseError::Name(name.to_owned()));
         }
         self.create_database(name)
@@ -144,6 +148,7 @@ impl PrivatePostgres {
             .map_err(|source| EnsureDatabaseError::Database { name: name.to_owned(), source })
     }
 
+    /// Creates the database unless it exists. `name` must be safe to use in SQL without quotes.
     async fn create_database(&self, name: &str) -> Result<(), sqlx::Error> {
         let mut connection = PgConnection::connect(&self.url("postgres")).await?;
         let known: Option<i32> = sqlx::query_scalar("SELECT 1 FROM pg_database WHERE datname = $1")
