@@ -27,6 +27,7 @@ enum ListingError {
 pub async fn check_names(file: &WatchFile) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut pipelines = Vec::new();
+    // Routes can also select the incidents of quorate itself and of the Prometheus server.
     let mut subjects = vec![Subject::named("quorate"), Subject::named(SERVER_NAME)];
     for engine in &file.engines {
         match list_pipelines(engine).await {
@@ -42,6 +43,7 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
             )),
         }
     }
+    // A name counts as unmatched only if every engine was listed: an unreadable one may have it.
     if warnings.is_empty() && !file.engines.is_empty() {
         let pipelines = Vec::from_iter(pipelines.iter().map(|(engine, labels)| (*engine, labels)));
         warnings.extend(list_unmatched_tables(&file.overrides, &pipelines));
@@ -50,14 +52,14 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
     warnings
 }
 
-/// Runs each query once. Returns a note with each result, and a warning for each failure.
+/// Runs each query once. Returns `(notes, warnings)`: a note for each result, and a warning for each failure.
 pub async fn check_queries(
     settings: &PrometheusSettings,
     client: &PrometheusClient,
 ) -> (Vec<String>, Vec<String>) {
     let at = newest_due_time(settings.interval);
     let mut queries = RunningQuery::list(settings, client);
-    // The note must show whether a value is real.
+    // Turn off the substitute for a missing result, so that the note can show whether a value is real.
     queries.iter_mut().for_each(|running| running.query.missing = None);
     let results = join_all(queries.iter_mut().map(|query| query.evaluate(at))).await;
     let mut notes = Vec::new();

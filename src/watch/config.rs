@@ -100,10 +100,11 @@ struct RawOverride {
 }
 
 impl WatchFile {
-    /// Returns whether a file has keys that only a watcher's file has. An agent's engines have no `type` or `url`.
+    /// Returns whether a file has keys that only a watcher's file has. An unreadable file has none.
     #[must_use]
     pub fn is_watch_file(path: &Path) -> bool {
         let Ok(text) = text_file::read(path) else { return false };
+        // Look at the lines first, so that a file with a syntax error can still be recognized.
         let has_line = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
         let has_destination = has_line("[[destination]]") || has_line("webhook_url_file=");
         if has_line("metrics_to=") || has_line("[[query]]") || (has_line("state_dir=") && has_destination) {
@@ -112,9 +113,10 @@ impl WatchFile {
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
             return false;
         }
-        // Any reader reports a syntax error in the same way.
+        // A syntax error counts as no match, because every kind of file reports it in the same way.
         let table = toml::from_str::<toml::Table>(&text).unwrap_or_default();
         let mut engines = table.get("engine").and_then(toml::Value::as_array).into_iter().flatten();
+        // An agent's file has `[[engine]]` tables too, but without `type` or `url`.
         table.contains_key("pipeline")
             || engines.any(|engine| engine.get("type").or(engine.get("url")).is_some())
     }
@@ -132,7 +134,7 @@ impl WatchFile {
         let source = ConfigText { file: &name, text };
         let raw = source.parse::<RawFile>()?;
         let directory = path.with_file_name("");
-        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
         if raw.tls_certificate.is_some() != raw.tls_key.is_some() {
             return Err(ConfigError::for_whole_file(
                 &name,
@@ -145,7 +147,7 @@ impl WatchFile {
                 "set either `heartbeat_url_file` or `heartbeat_url_env`, not both",
             ));
         }
-        let tls = beside(&raw.tls_certificate).zip(beside(&raw.tls_key));
+        let tls = resolve(&raw.tls_certificate).zip(resolve(&raw.tls_key));
         Ok(Self {
             engines: read_engines(&raw.engine, source, &directory)?,
             overrides: raw
@@ -154,17 +156,17 @@ impl WatchFile {
                 .map(|table| read_override(table, source))
                 .collect::<Result<_, _>>()?,
             prometheus: read_queries(raw.prometheus.as_ref(), &raw.query, source, &directory)?,
-            state_dir: beside(&raw.state_dir),
+            state_dir: resolve(&raw.state_dir),
             http: raw.http,
             listener: ListenerConfig {
                 tls: tls.map(|(certificate, key)| TlsFiles { certificate, key }),
-                tokens: beside(&raw.tokens),
+                tokens: resolve(&raw.tokens),
             },
             metrics_to: raw.metrics_to.clone(),
             source: raw.source.clone(),
             replica: raw.replica.clone(),
-            metrics_ca_file: beside(&raw.metrics_ca_file),
-            metrics_token_file: beside(&raw.metrics_token_file),
+            metrics_ca_file: resolve(&raw.metrics_ca_file),
+            metrics_token_file: resolve(&raw.metrics_token_file),
             webhook_url_file: raw.webhook_url_file.clone(),
             path: path.to_owned(),
             text: text.to_owned(),
@@ -205,6 +207,7 @@ impl WatchFile {
     }
 }
 
+/// Checks a `[[pipeline]]` table, which must have at least one setting besides its selectors.
 fn read_override(table: &Spanned<RawOverride>, source: ConfigText<'_>) -> Result<Override, ConfigError> {
     let duration = |text: &Option<Spanned<DurationText>>| {
         let Some(text) = text else { return Ok(None) };

@@ -93,7 +93,7 @@ impl Fleet {
         Self::resume(reader, overrides, FleetMemory::default(), depth, Purpose::Scan, progress).await
     }
 
-    /// Like [`Self::read`], with what an earlier fleet has seen.
+    /// Like [`Self::read`], but continues from the `memory` of an earlier fleet.
     pub(crate) async fn resume(
         reader: Arc<dyn Reader>,
         overrides: Vec<Override>,
@@ -117,14 +117,15 @@ impl Fleet {
             changes_read_until: UnixMillis::ZERO,
             knows_open_runs: false,
         };
-        fleet.changes_read_until = fleet.list().await?;
-        // Without this list, each pipeline is asked for its own open runs.
+        fleet.changes_read_until = fleet.refresh_listing().await?;
+        // If this bulk read fails or is unsupported, each pipeline's open runs are read with its history.
         if let Ok(Some(open_runs)) = fleet.reader.read_open_runs(fleet.listed_at).await {
             fleet.knows_open_runs = true;
             for (id, runs) in open_runs {
                 fleet.entries.entry(id).and_modify(|entry| entry.records.runs = runs.into());
             }
         }
+        // Screening saves reading the histories of healthy pipelines. It needs all open runs, however old.
         if depth == Depth::Problems && fleet.knows_open_runs {
             fleet.screen(progress).await;
         }
@@ -165,10 +166,12 @@ impl Fleet {
         self.entries.values()
     }
 
-    /// Reads the engine's health and its list of pipelines. Returns a time that the engine's clock had reached before.
-    async fn list(&mut self) -> Result<UnixMillis, RequestError> {
+    /// Reads the engine's health and its pipelines, updates the entries, and records scheduler outages.
+    /// Returns the time from which the next read of changed runs must start.
+    async fn refresh_listing(&mut self) -> Result<UnixMillis, RequestError> {
         let started = wall_clock();
         let components = match self.reader.read_health(started).await {
+            // The listing would fail too. Any other error only leaves the components' state unknown.
             Err(error @ RequestError::LoginRefused { .. }) => return Err(error),
             other => other,
         };
@@ -177,28 +180,33 @@ impl Fleet {
         self.components = components.map_err(|error| error_chain(&error));
         self.load_errors = load_errors.map_err(|error| error_chain(&error));
         self.blockers = blockers.map_err(|error| error_chain(&error));
+        // An engine can stop listing pipelines whose code does not load, but they must still be judged.
         pipelines
             .extend(self.load_errors.iter().flatten().flat_map(|error| self.memory.list_hidden_by(error)));
-        let mut earlier = std::mem::take(&mut self.entries);
-        let previous = std::mem::replace(&mut self.memory.listed_at, started);
+        let mut earlier_entries = std::mem::take(&mut self.entries);
+        let previous_listing = std::mem::replace(&mut self.memory.listed_at, started);
         for definition in pipelines {
-            let entry = match earlier.remove(&definition.id) {
-                Some(entry) => entry.with_listing(definition, &self.overrides, previous, started),
-                None => {
-                    self.memory.recall(Entry::new(definition, &self.overrides, started), previous, started)
-                }
+            let entry = match earlier_entries.remove(&definition.id) {
+                Some(entry) => entry.with_listing(definition, &self.overrides, previous_listing, started),
+                None => self.memory.recall(
+                    Entry::new(definition, &self.overrides, started),
+                    previous_listing,
+                    started,
+                ),
             };
             self.entries.insert(entry.definition.id.clone(), entry);
         }
         self.listed_at = started;
-        self.memory.record_vanished(&self.vanished, previous);
+        self.memory.record_vanished(&self.vanished, previous_listing);
         let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
         if self.is_scheduler_down() {
-            self.memory.record_outage(heartbeat.unwrap_or(previous), started);
+            self.memory.record_outage(heartbeat.unwrap_or(previous_listing), started);
         } else {
-            // Also if its state is unknown. An outage that nothing confirms could hold back every page for ever.
+            // An unknown state also ends the outage: one that nothing confirms could hold back every page for
+            // ever.
             self.memory.end_outage(started);
         }
+        // The engine's clock may be behind ours, and the heartbeat is a time that it has certainly reached.
         Ok(heartbeat.map_or(started, |beat| beat.min(started)))
     }
 
@@ -215,7 +223,8 @@ impl Fleet {
         self.scheduler().is_some_and(|scheduler| !scheduler.is_healthy)
     }
 
-    /// Reads and judges each of these pipelines by itself. A run counts as missed only once the scheduler has had its chance.
+    /// Reads and judges each of these pipelines. Those that got worse only because a due run does not exist
+    /// yet are read again, until the scheduler has had time to create it.
     async fn read_histories(
         &mut self,
         mut ids: Vec<String>,
@@ -224,24 +233,25 @@ impl Fleet {
     ) {
         // Those with an overdue run come first, so that the scheduler's time passes while the others are read.
         ids.sort_by_key(|id| self.entries[id].definition.next_run().is_none_or(|due| due > self.listed_at));
-        let earlier = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
+        let status_before = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
         self.read_each(&ids, since, progress).await;
-        let mut awaited_before = usize::MAX;
+        let mut previous_awaiting_count = usize::MAX;
         loop {
             ids.retain(|id| {
                 let entry = &self.entries[id];
-                let has_worsened = entry.status() < earlier[id];
+                let has_worsened = entry.status() < status_before[id];
                 has_worsened && entry.may_await_scheduler()
             });
             let awaiting = ids.iter().map(|id| &self.entries[id]);
             let Some(read_at) = awaiting.clone().map(|entry| entry.read_at).max() else { return };
             let due = awaiting.filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
-            let is_making_progress = ids.len() < awaited_before;
+            let is_making_progress = ids.len() < previous_awaiting_count;
             let has_had_time = read_at.since(due.min(self.listed_at)) >= SCHEDULER_LAG;
+            // Keep waiting past the usual lag only while the scheduler is still creating these runs.
             if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
                 return;
             }
-            awaited_before = ids.len();
+            previous_awaiting_count = ids.len();
             let wait =
                 read_at.plus(SCHEDULER_CHECK_INTERVAL).since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
@@ -249,6 +259,7 @@ impl Fleet {
         }
     }
 
+    /// Reads the histories of these pipelines concurrently, and marks those that fail as unreadable.
     async fn read_each(&mut self, ids: &[String], since: Option<UnixMillis>, progress: &dyn Fn(Progress)) {
         let reads = ids.iter().map(|id| self.read_history(self.entries[id].clone(), since));
         let results =
@@ -263,12 +274,14 @@ impl Fleet {
         }
     }
 
+    /// Returns `entry` with a fresh history and verdict. `since` asks for enough runs to replay from that
+    /// time.
     async fn read_history(&self, mut entry: Entry, since: Option<UnixMillis>) -> Result<Entry, RequestError> {
         let now = wall_clock();
-        let known = self.knows_open_runs.then_some(&entry.records.runs);
-        let history = self.reader.read_history(&entry.definition, known, since, now).await?;
+        let known_open_runs = self.knows_open_runs.then_some(&entry.records.runs);
+        let history = self.reader.read_history(&entry.definition, known_open_runs, since, now).await?;
         if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
-            // Without it, the verdict says what is unknown.
+            // Without runs, time counts from the creation. If that cannot be read, the verdict is unknown.
             entry.records.created =
                 self.reader.read_creation_time(&entry.definition, now).await.unwrap_or(None);
         }

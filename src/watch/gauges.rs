@@ -88,6 +88,7 @@ pub(crate) fn list_gauges(
         labels.extend(object.map(|(key, name)| (key, name.clone())));
         gauges.push(Gauge { metric, labels, value });
     };
+    // With the scheduler down, only `engine_up` is reported, as 0. It is omitted if the health check failed.
     let fleet = fleet.filter(|fleet| !fleet.is_scheduler_down());
     if fleet.is_none_or(|fleet| fleet.components.is_ok()) {
         add(ENGINE_UP, None, fleet.is_some().into());
@@ -96,7 +97,7 @@ pub(crate) fn list_gauges(
     for entry in fleet.entries() {
         let pipeline = Some(("pipeline", &entry.definition.labels.name));
         add(PAUSED, pipeline, entry.definition.is_paused.into());
-        // A gauge that stopped would page as lost, and a team that ignores a pipeline wants no remedy for it.
+        // Report zeros for an ignored pipeline: no policy should act on it, and a missing gauge would page.
         if entry.settings.ignore {
             add(FAILED_ATTEMPTS, pipeline, 0);
             add(GAPS, pipeline, 0);
@@ -110,17 +111,18 @@ pub(crate) fn list_gauges(
         }
         let Some(verdict) = entry.verdict() else { continue };
         let status = if is_paging(entry) { 2 } else { u64::from(verdict.status <= Status::Warning) };
-        let clock = verdict
+        let owed_for = verdict
             .debt
             .as_ref()
             .map(|debt| debt.clock(&entry.records, &fleet.memory.outages, fleet.listed_at));
         add(STATUS, pipeline, status);
-        add(CLOCK, pipeline, clock.map_or(0, |clock| clock.as_millis() / 1_000));
+        add(CLOCK, pipeline, owed_for.map_or(0, |owed_for| owed_for.as_millis() / 1_000));
         add(
             FAILED_ATTEMPTS,
             pipeline,
-            if clock.is_some() { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 },
+            if owed_for.is_some() { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 },
         );
+        // Gaps call for reruns, which a paused pipeline should not get.
         let is_paused = entry.definition.is_paused;
         add(GAPS, pipeline, if is_paused { 0 } else { count_gaps(&entry.records, entry.reruns_after) });
     }

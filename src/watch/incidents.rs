@@ -94,6 +94,8 @@ struct EngineFault {
 }
 
 impl Incidents {
+    /// Updates the outage incident from one read of the engine. Returns the ending of its page, if that has
+    /// ended.
     pub(crate) fn observe_engine(
         &mut self,
         name: &EngineName,
@@ -101,6 +103,7 @@ impl Incidents {
         now: UnixMillis,
     ) -> Endings {
         let fault = match state {
+            // A failed health check neither ends a scheduler's outage nor starts one.
             EngineState::SchedulerUnknown if self.was_scheduler_down => return Endings::new(),
             EngineState::SchedulerUnknown => None,
             EngineState::Unreadable(message) => Some(message),
@@ -116,7 +119,8 @@ impl Incidents {
         self.observe_fault(name, FaultKind::Outage, fault, now)
     }
 
-    /// Takes the description of a fault, or `None` if a read has shown that there is none.
+    /// Updates one kind of engine fault. `fault` describes it, or is `None` if a read has shown that there is
+    /// none. Returns the ending of its page, if that has ended.
     pub(crate) fn observe_fault(
         &mut self,
         name: &EngineName,
@@ -141,7 +145,8 @@ impl Incidents {
         self.subjects_seen_at.is_none()
     }
 
-    /// Takes everything that a working engine lists. `is_unknown` says whether a key is missing only because a query failed.
+    /// Updates the incidents from everything that a working engine lists, and returns the pages that have
+    /// ended. `is_unknown` returns whether a key is missing only because a query failed.
     pub(crate) fn observe_subjects(
         &mut self,
         observations: Vec<Observation<'_>>,
@@ -157,6 +162,7 @@ impl Incidents {
         }
         let mut endings = Endings::new();
         for (key, tracked) in &mut self.subjects {
+            // Time in which nothing was read must not count towards a page or a removal.
             tracked.skip_time(unobserved);
             let ending = match observations.remove(key) {
                 Some(observation) => tracked.observe(observation, is_first_start, now),
@@ -180,7 +186,7 @@ impl Incidents {
         incident.is_some_and(|incident| incident.urgency == Urgency::Page)
     }
 
-    /// Returns what the destinations should have.
+    /// Returns the incidents to send. An engine fault is sent only once it has lasted long enough to page.
     pub(crate) fn to_deliver(&self, name: &EngineName) -> Vec<Incident> {
         let mut incidents = self.list_engine_faults(name);
         incidents.retain(|incident| incident.urgency == Urgency::Page);
@@ -197,6 +203,7 @@ impl Incidents {
         incidents
     }
 
+    /// Returns an incident for each current fault of the engine. It is a warning until its page is due.
     fn list_engine_faults(&self, name: &EngineName) -> Vec<Incident> {
         let faults = [
             (FaultKind::Outage, &self.outage),
@@ -225,7 +232,8 @@ impl FaultKind {
 }
 
 impl EngineFault {
-    /// Returns whether its page has ended.
+    /// Records whether the fault is present, and pages once it has lasted for `page_after`. Returns whether
+    /// its page has just ended.
     fn observe(&mut self, fault: Option<Message>, page_after: Millis, now: UnixMillis) -> bool {
         let was_paging = self.health.is_paging();
         let input = match &fault {
@@ -234,6 +242,7 @@ impl EngineFault {
         };
         let unobserved = measure_unobserved(&mut self.seen_at, now);
         self.health = self.health.without_time(unobserved).after(input, now);
+        // The message keeps its first start time, and stays until the recovery has lasted.
         let earlier = self.message.take();
         let since = earlier.as_ref().map(|message| message.since).or(self.health.since());
         if self.health != Health::Healthy
@@ -246,7 +255,8 @@ impl EngineFault {
     }
 }
 
-/// Returns the part of the time since the last observation that counts towards no delay, and records this one.
+/// Sets `seen_at` to `now`, and returns by how much the time since the last observation exceeds
+/// [`MAX_READ_GAP`].
 fn measure_unobserved(seen_at: &mut Option<UnixMillis>, now: UnixMillis) -> Millis {
     seen_at.replace(now).map_or(Millis::ZERO, |previous| now.since(previous.plus(MAX_READ_GAP)))
 }

@@ -108,6 +108,7 @@ impl<'a> Report<'a> {
     #[must_use]
     pub fn new(fleet: &'a Fleet, since: Option<UnixMillis>) -> Self {
         let mut pipelines = Vec::from_iter(fleet.entries().map(|entry| PipelineReport::new(fleet, entry)));
+        // Worst first, then unpaused before paused, then the oldest problem first.
         pipelines.sort_by_key(|pipeline| {
             let since = pipeline.since_ms.unwrap_or(fleet.listed_at);
             (pipeline.status, pipeline.is_paused, since)
@@ -170,7 +171,8 @@ impl<'a> PipelineReport<'a> {
         let verdict = entry.verdict();
         let problems = verdict.map_or(&[][..], |verdict| &verdict.problems);
         let run = entry.run_to_inspect().map(|run| run.id.as_str());
-        let read = if let Knowledge::Read(verdict) = &entry.knowledge { Some(verdict) } else { None };
+        // Only a verdict on the full history has reliable norms.
+        let full_verdict = if let Knowledge::Read(verdict) = &entry.knowledge { Some(verdict) } else { None };
         Self {
             id: &entry.definition.id,
             labels: &entry.definition.labels,
@@ -184,8 +186,8 @@ impl<'a> PipelineReport<'a> {
             run,
             url: fleet.link(entry, run),
             command: fleet.command(entry, run),
-            pages_at_ms: read.and_then(|verdict| verdict.pages_at),
-            norms: read.map(|verdict| verdict.norms),
+            pages_at_ms: full_verdict.and_then(|verdict| verdict.pages_at),
+            norms: full_verdict.map(|verdict| verdict.norms),
             past_notices: &entry.past_notices,
             entry,
         }
@@ -215,6 +217,7 @@ pub(crate) fn list_invalid_tags(fleet: &Fleet) -> impl Iterator<Item = String> {
     })
 }
 
+/// Lists the problems that belong to no single pipeline, including each query that has failed.
 fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
     let unknown = |summary| EngineProblem { status: Status::Unknown, summary };
     let mut problems = Vec::new();
@@ -249,6 +252,7 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
             "the newest runs could not be read, so verdicts may be out of date: {error}"
         )));
     }
+    // An empty list can mean a wrong URL or a missing permission, so it does not count as well.
     if fleet.entries.is_empty() {
         problems.push(unknown(words::describe_empty_engine(fleet.engine())));
     }
@@ -262,6 +266,7 @@ fn list_other_load_errors(fleet: &Fleet) -> impl Iterator<Item = &LoadError> {
     fleet.load_errors.iter().flatten().filter(move |error| !shown.contains(error))
 }
 
+/// Describes a component that is down. It pages if it is needed, and has been down for longer than a restart.
 fn describe_outage(engine: EngineType, component: &Component, now: UnixMillis) -> EngineProblem {
     let Component { name, is_scheduler, is_needed, last_heartbeat, .. } = *component;
     let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);

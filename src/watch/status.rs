@@ -112,6 +112,7 @@ impl WatchStatus {
         })
     }
 
+    /// Summarizes in one line everything that is wrong or unknown.
     fn headline(&self) -> String {
         let count = |level| self.incidents.iter().filter(|incident| incident.level == level).count();
         let unknown = self.engines.iter().filter_map(|engine| engine.unknown).sum();
@@ -134,7 +135,7 @@ impl WatchStatus {
         if parts.is_empty() { "no pipeline has a problem".to_owned() } else { parts.join(", ") }
     }
 
-    /// Returns the lines about the watcher itself.
+    /// Returns the lines about the watcher itself. Each status only selects how its line is shown.
     fn remarks(&self) -> Vec<(Status, String)> {
         let mut remarks = Vec::new();
         for DependencyStatus { name, trouble, .. } in self.failing_destinations() {
@@ -167,7 +168,7 @@ impl WatchStatus {
                     @for error in &incident.errors { " " (error) }
                 }
             }
-            // The report shows these as the rule judges them.
+            // The report shows long-abandoned pipelines as pages, so note that they do not page.
             @for incident in self.incidents.iter().filter(|incident| incident.title.ends_with(DORMANT_SUFFIX)) {
                 p.notice.quiet { (incident.title) }
             }

@@ -7,6 +7,7 @@ use quorate_paging::{Labels as Subject, Route};
 use quorate_pipelines::{Labels, Override};
 use quorate_runtime::config_file::suggestion_suffix;
 
+/// Returns a warning for each `[[pipeline]]` table that selects none of the pipelines.
 pub(crate) fn list_unmatched_tables(
     overrides: &[Override],
     pipelines: &[(&EngineName, &Labels)],
@@ -35,6 +36,8 @@ pub(crate) fn to_subject(labels: &Labels, engine: Option<&str>) -> Subject {
     Subject { names, owners: labels.owners.clone(), tags: labels.tags.clone() }
 }
 
+/// Describes a table that matches nothing, and suggests a known value for each selector that may be mistyped.
+/// Returns `None` for a table without selectors.
 fn describe(table: &str, [name, tag, owner]: [&Option<String>; 3], known: &[Subject]) -> Option<String> {
     let mut selectors = Vec::new();
     let mut add = |key: &str, given: &Option<String>, values: fn(&Subject) -> &[String]| {

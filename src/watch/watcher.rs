@@ -145,8 +145,10 @@ impl Watcher {
         let (stop, stopped) = watch::channel(false);
         let routes = server::routes(Arc::clone(&shared), api.metrics());
         let server = tokio::spawn(api.serve(socket, routes, stopped));
-        let reading =
-            readers.into_iter().enumerate().map(|(index, reader)| follow(reader, index, &shared, &cluster));
+        let reading = readers
+            .into_iter()
+            .enumerate()
+            .map(|(index, reader)| keep_reading(reader, index, &shared, &cluster));
         let querying = async {
             if let Some((client, settings)) = &prometheus
                 && let Some(target) = &cluster.metrics_to
@@ -164,9 +166,10 @@ impl Watcher {
     }
 }
 
-async fn follow(mut reader: EngineReader, index: usize, shared: &SharedState, cluster: &ClusterLinks) {
+/// Polls one engine for ever, and publishes its incidents and gauges after each read. `index` is the engine's
+/// position in the shared state.
+async fn keep_reading(mut reader: EngineReader, index: usize, shared: &SharedState, cluster: &ClusterLinks) {
     loop {
-        // After a slow read, the next one still waits a moment, so that an engine that struggles is not read without a break.
         let next = tokio::time::Instant::now() + POLL_INTERVAL;
         let endings = reader.read(cluster.replica.as_ref()).await;
         let snapshot = shared.update(index, reader.snapshot(), endings);
@@ -175,6 +178,7 @@ async fn follow(mut reader: EngineReader, index: usize, shared: &SharedState, cl
             let posted = target.post(&snapshot.gauges()).await;
             shared.set_error("post the gauges", posted.err().map(|error| error_chain(&error)));
         }
+        // Wait a little even after a slow read, so that an overloaded engine gets a break.
         tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
     }
 }
@@ -187,10 +191,11 @@ async fn keep_publishing(shared: &SharedState, cluster: &ClusterLinks) {
     }
 }
 
+/// Writes the incidents to the file that a replica on this machine reads, if one is configured.
 fn write_report(shared: &SharedState, cluster: &ClusterLinks) {
     let Some(path) = &cluster.report_file else { return };
     let mut report = shared.report();
-    // A watcher that keeps crashing must not look alive.
+    // A process that has just started keeps the earlier timestamp, so that a crash loop does not look alive.
     if shared.is_new()
         && let Ok(bytes) = std::fs::read(path)
         && let Ok(earlier) = serde_json::from_slice::<WatcherReport>(&bytes)

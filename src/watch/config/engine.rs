@@ -138,23 +138,27 @@ impl RawEngine {
         Ok(EngineSettings { name, source: EngineSource { engine, route, namespace: self.namespace.clone() } })
     }
 
+    /// Returns the route of a table without `url`, which only an engine in a Kubernetes cluster may omit.
     fn read_kubeconfig(&self, directory: &Path) -> Result<EngineRoute, &'static str> {
         if !self.engine.is_in_cluster() {
             return Err("`url` is missing");
         }
-        let files = [&self.password_file, &self.token_file, &self.header_file];
-        let texts = [&self.user, &self.password_env, &self.token_env];
-        if files.iter().any(|file| file.is_some()) || texts.iter().any(|text| text.is_some()) {
+        let credential_files = [&self.password_file, &self.token_file, &self.header_file];
+        let credential_values = [&self.user, &self.password_env, &self.token_env];
+        if credential_files.iter().any(|file| file.is_some())
+            || credential_values.iter().any(|text| text.is_some())
+        {
             return Err("a login or a header file needs `url`; without it, the kubeconfig has the login");
         }
-        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
         Ok(EngineRoute::Kubeconfig {
-            file: beside(&self.kubeconfig),
+            file: resolve(&self.kubeconfig),
             context: self.context.clone(),
-            ca_file: beside(&self.ca_file),
+            ca_file: resolve(&self.ca_file),
         })
     }
 
+    /// Checks the URL and the credentials of a table with `url`. Paths are relative to `directory`.
     fn read_access(&self, url: &str, directory: &Path) -> Result<EngineAccess, &'static str> {
         let url = web_address(url);
         if !url.starts_with("https://") && !url.starts_with("http://") {
@@ -163,9 +167,9 @@ impl RawEngine {
         if has_ambiguous_login(url) {
             return Err("url: in a password, write `/`, `?` and `#` as %2F, %3F and %23");
         }
-        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
         let files =
-            [&self.password_file, &self.token_file].into_iter().filter_map(beside).map(SecretSource::File);
+            [&self.password_file, &self.token_file].into_iter().filter_map(resolve).map(SecretSource::File);
         let variables =
             self.password_env.iter().chain(&self.token_env).cloned().map(SecretSource::Environment);
         let mut secrets = Vec::from_iter(files.chain(variables));
@@ -185,8 +189,8 @@ impl RawEngine {
             url: url.to_owned(),
             user: self.user.clone(),
             secret: secrets.pop(),
-            ca_file: beside(&self.ca_file),
-            header_file: beside(&self.header_file),
+            ca_file: resolve(&self.ca_file),
+            header_file: resolve(&self.header_file),
             allows_http: self.allow_http,
         })
     }

@@ -60,7 +60,7 @@ impl PrometheusSettings {
     }
 }
 
-/// Returns the settings, unless the file has no queries.
+/// Checks the `[prometheus]` and `[[query]]` tables. Returns `None` if the file has no queries.
 pub(super) fn read_queries(
     server: Option<&RawPrometheus>,
     tables: &[RawQuery],
@@ -93,11 +93,11 @@ pub(super) fn read_queries(
         }
         queries.push(query);
     }
-    let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+    let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
     Ok(Some(PrometheusSettings {
         url: server.url.clone(),
-        ca_file: beside(&server.ca_file),
-        header_file: beside(&server.header_file),
+        ca_file: resolve(&server.ca_file),
+        header_file: resolve(&server.header_file),
         interval,
         queries,
     }))
@@ -118,6 +118,7 @@ fn read_query(table: &RawQuery, source: ConfigText<'_>) -> Result<GaugeQuery, Co
             source.error(table.name.span(), "only the watcher's own gauges may start with `quorate_`")
         );
     }
+    // `missing` is the value to post for an empty result. With "unknown", nothing is posted.
     let missing = match table.missing.get_ref() {
         MissingText::Number(value) if value.is_finite() => Some(*value),
         MissingText::Word(word) if word == "unknown" => None,

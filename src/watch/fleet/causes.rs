@@ -43,7 +43,7 @@ impl Fleet {
         self.read_causes(&ids, Duration::MAX, progress).await;
     }
 
-    /// Asks for a few causes: first those of new problems, and of these the worst and most recent.
+    /// Reads the causes of a few problems that are new, have changed, or were last looked at long ago.
     pub(crate) async fn refresh_causes(&mut self) {
         let mut wanted = Vec::new();
         for (id, entry) in &mut self.entries {
@@ -51,6 +51,7 @@ impl Fleet {
             if let Some((read_for, _)) = entry.cause_read
                 && Some(read_for) != symptom
             {
+                // The problem has changed, so the stored cause no longer explains it.
                 entry.cause_read = None;
                 entry.cause = Ok(None);
             }
@@ -60,12 +61,14 @@ impl Fleet {
                 wanted.push((read_at, entry.status(), newest_first, id.clone()));
             }
         }
+        // Causes that were never read come first, and among them the worst and most recent problems.
         wanted.sort_unstable();
         let limit = if self.reader.quota().is_some() { MAX_CAUSES_WITH_QUOTA } else { MAX_CAUSES_PER_POLL };
         let ids = Vec::from_iter(wanted.into_iter().take(limit).map(|(.., id)| id));
         self.read_causes(&ids, CAUSE_TIMEOUT, &|_| ()).await;
     }
 
+    /// Finds and stores the cause of each of these pipelines' problems. A read that times out finds none.
     async fn read_causes(&mut self, ids: &[String], timeout: Duration, progress: &dyn Fn(Progress)) {
         let read = async |id: &String| {
             let entry = &self.entries[id];
@@ -73,6 +76,7 @@ impl Fleet {
             if let Some(cause) = entry.definition.known_cause(&entry.records.runs, run) {
                 return Ok(Some(cause));
             }
+            // Without a run to inspect or an overdue one, there is nothing to ask the engine about.
             if run.is_none() && entry.verdict().is_none_or(|verdict| verdict.debt.is_none()) {
                 return Ok(None);
             }

@@ -64,6 +64,14 @@ pub(crate) enum Knowledge {
     Read(Verdict),
 }
 
+/// How much of a pipeline's history an entry's records hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coverage {
+    /// Every run that the verdict depends on.
+    Complete,
+    NewestRuns,
+}
+
 impl Entry {
     pub(super) fn new(definition: Definition, overrides: &[Override], now: UnixMillis) -> Self {
         let (settings, invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
@@ -88,12 +96,14 @@ impl Entry {
             past_cut_at: None,
         };
         if settings.ignore {
-            entry.accept_if_well(true, &[], now);
+            // Its verdict depends on no runs or outages, so it needs no read.
+            entry.accept_if_well(Coverage::Complete, &[], now);
         }
         entry
     }
 
-    /// Takes a newer listing. A pause or resume happened between the `previous` listing and `now`.
+    /// Updates the entry from a newer listing. Any pause or resume happened between the `previous` listing
+    /// and `now`.
     pub(super) fn with_listing(
         mut self,
         definition: Definition,
@@ -102,9 +112,11 @@ impl Entry {
         now: UnixMillis,
     ) -> Self {
         self.record_pause_change(self.definition.is_paused, definition.is_paused, previous, now);
+        // Missed runs are computed from the schedule, and a new schedule does not apply to the past.
         if definition.infers_missed_runs() && definition.schedule != self.definition.schedule {
             self.record_new_schedule(now);
         }
+        // A pause that ended before the oldest run no longer affects the verdict.
         let oldest_run = self.records.runs.iter().next().map(|run| run.due);
         self.records.pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
         (self.settings, self.invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
@@ -116,6 +128,8 @@ impl Entry {
         self.records.created = Some(now);
     }
 
+    /// Opens or closes a pause. The exact time is unknown, so a pause is taken to last as long as possible:
+    /// from the `previous` listing, and until `now`.
     pub(super) fn record_pause_change(
         &mut self,
         was_paused: bool,
@@ -168,22 +182,26 @@ impl Entry {
             && (self.definition.schedule.is_some() || self.settings.every.is_some())
     }
 
-    /// Judges the pipeline by its newest runs, if they show that it has no problem. `is_complete` says that it has no others.
+    /// Judges the runs read so far, and stores the verdict if they prove that the pipeline has no problem.
+    /// Returns whether they do.
     pub(super) fn accept_if_well(
         &mut self,
-        is_complete: bool,
+        coverage: Coverage,
         outages: &[Interval],
         now: UnixMillis,
     ) -> bool {
-        let records = self.described(now);
+        let is_complete = coverage == Coverage::Complete;
+        let records = self.records_with_listing(now);
         let verdict = judge(&records, &self.settings, outages, now);
         let is_well = if is_complete {
+            // The statuses after `Well` are those of pipelines that are not judged.
             verdict.status >= Status::Well
         } else {
             is_certainly_well(&records, &self.settings, outages, now)
         };
         if is_well {
             self.records = records;
+            // An ignored pipeline's runs were never read, so its learned norms are not reliable either.
             self.knowledge = if is_complete && !self.settings.ignore {
                 Knowledge::Read(verdict)
             } else {
@@ -193,18 +211,20 @@ impl Entry {
         is_well
     }
 
-    /// Judges the records again after hints have changed them. Returns `false` if the history must be read first.
+    /// Judges the records again after a bulk read has changed them. Returns `false`, and keeps the old
+    /// verdict, if the pipeline's own history must be read first.
     pub(super) fn rejudge(&mut self, outages: &[Interval], now: UnixMillis) -> bool {
         if self.settings.ignore {
-            return self.accept_if_well(true, outages, now);
+            return self.accept_if_well(Coverage::Complete, outages, now);
         }
         let earlier = match &self.knowledge {
             Knowledge::Read(earlier) => earlier,
-            Knowledge::Screened(_) => return self.accept_if_well(false, outages, now),
+            Knowledge::Screened(_) => return self.accept_if_well(Coverage::NewestRuns, outages, now),
             Knowledge::Unread | Knowledge::Unreadable { .. } => return false,
         };
-        let records = self.described(now);
+        let records = self.records_with_listing(now);
         let verdict = judge(&records, &self.settings, outages, now);
+        // Bulk reads can miss runs, so only the full history may make a verdict worse or add a problem.
         let is_known = |reason| earlier.problems.iter().any(|problem| problem.reason == reason);
         let has_worsened = verdict.status < earlier.status;
         if has_worsened || verdict.problems.iter().any(|problem| !is_known(problem.reason)) {
@@ -216,6 +236,8 @@ impl Entry {
         true
     }
 
+    /// Replaces the runs with a fresh history, and judges them. With `since`, it also estimates the notices
+    /// that would have been sent from that time.
     pub(super) fn with_history(
         mut self,
         history: History,
@@ -227,11 +249,12 @@ impl Entry {
         self.add_deleted_runs(history.omits_owed_runs);
         self.planned = history.planned;
         self.is_stale = false;
-        self.records = self.described(now);
+        self.records = self.records_with_listing(now);
         self.knowledge = Knowledge::Read(judge(&self.records, &self.settings, outages, now));
         self.read_at = now;
         self.omits_owed_runs = history.omits_owed_runs;
         self.past_cut_at = history.period_cut_at;
+        // A history that was cut short can be replayed only from the cut.
         if let Some(since) = history.period_cut_at.or(since) {
             self.past_notices = replay(&self.records, &self.settings, since, now);
         }
@@ -239,13 +262,17 @@ impl Entry {
         self
     }
 
-    /// Adds the remembered runs that a history lacks only because they are old.
+    /// Adds the remembered runs that the engine has since deleted because of their age. `omits_owed_runs`
+    /// means that the history was cut short before the oldest owed run.
     fn add_deleted_runs(&mut self, omits_owed_runs: bool) {
         let runs = &mut self.records.runs;
         if let Some((failure, retention)) = &self.remembered_failure {
+            // Otherwise a person deleted the failed run, and it no longer counts.
             let has_expired = match retention {
                 Retention::Sufficient => false,
                 Retention::Days => runs.iter().all(|run| run.due > failure.due),
+                // The engine's count of successes is unchanged, so no deleted success has settled the
+                // failure.
                 Retention::Brief { .. } => *retention == self.definition.retention,
             };
             let is_owed = runs.automatic_successes().all(|run| run.due < failure.due);
@@ -257,9 +284,9 @@ impl Entry {
         let deletes_any_run = matches!(self.definition.retention, Retention::Brief { .. });
         for success in &self.remembered_successes {
             let has_expired = deletes_any_run || oldest_success.is_none_or(|oldest| success.due < oldest);
-            if has_expired && runs.iter().all(|run| run.due != success.due || !Definition::can_show(&run.id))
-            {
-                // What was seen replaces what the reader has concluded from the run's absence.
+            let is_real_record = |run: &Run| run.due == success.due && Definition::can_show(&run.id);
+            if has_expired && !runs.iter().any(is_real_record) {
+                // The observed success replaces any run that the reader inferred from the missing record.
                 runs.retain(|run| run.due != success.due);
                 runs.insert(success.clone());
             }
@@ -268,8 +295,12 @@ impl Entry {
 
     /// Returns a key by which the pipelines that may page come first, and then those that have waited longest.
     pub(super) fn rank_for_reading(&self, outages: &[Interval], now: UnixMillis) -> (Status, UnixMillis) {
-        let hinted = judge(&self.described(now), &self.settings, outages, now).status;
-        let urgency = if hinted < self.status() { hinted } else { self.status().max(Status::Warning) };
+        let unconfirmed_status = judge(&self.records_with_listing(now), &self.settings, outages, now).status;
+        let urgency = if unconfirmed_status < self.status() {
+            unconfirmed_status
+        } else {
+            self.status().max(Status::Warning)
+        };
         (urgency, self.read_at)
     }
 
@@ -288,8 +319,9 @@ impl Entry {
         self.unreadable_since().map_or(UnixMillis::ZERO, after_wait)
     }
 
-    /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.
+    /// Returns whether the pipeline's only problem may be that the scheduler has not yet created a due run.
     pub(super) fn may_await_scheduler(&self) -> bool {
+        // A debt without an oldest run means that this run was due, and never created.
         let debt = self.verdict().and_then(|verdict| verdict.debt.as_ref());
         let has_explanation = self.definition.load_error.is_some()
             || self.definition.blocking_run(&self.records.runs).is_some();
@@ -305,15 +337,15 @@ impl Entry {
         self.records.runs.iter().rfind(|run| run.id == *id)
     }
 
-    /// Returns the records, completed with what the latest listing says.
-    fn described(&self, now: UnixMillis) -> Pipeline {
+    /// Returns a copy of the records, completed with the schedule and the pause state of the latest listing.
+    fn records_with_listing(&self, now: UnixMillis) -> Pipeline {
         let mut records = self.records.clone();
         if let Some(seen_paused) = self.last_seen_paused {
             date_resume(&mut records, seen_paused);
         }
         self.definition.describe(&mut records, self.planned, now);
         if self.definition.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
-            // The engine does not say when the pause began. It was after the last automatic run was created.
+            // The pause began before the first listing, at an unknown time after the last automatic run.
             let newest = records.runs.automatic().next_back();
             records.pauses.push(pause_since(newest.map_or(UnixMillis::ZERO, |run| run.due).min(now)));
         }
@@ -333,12 +365,12 @@ fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
     let started = records.runs.iter().filter(|run| {
         matches!(run.trigger, Trigger::Schedule | Trigger::Event) && run.state != RunState::Missed
     });
-    let first = started.map(|run| run.queued.max(run.due)).filter(|queued| *queued > seen_paused).min();
+    let first_start = started.map(|run| run.queued.max(run.due)).filter(|queued| *queued > seen_paused).min();
     for pause in records.pauses.iter_mut().filter(|pause| pause.during.start <= seen_paused) {
         if let Some(end) = &mut pause.during.end
-            && let Some(first) = first
+            && let Some(first_start) = first_start
         {
-            *end = first.min(*end);
+            *end = first_start.min(*end);
         }
     }
 }

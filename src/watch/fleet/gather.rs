@@ -13,20 +13,23 @@ const CONCURRENCY: usize = 4;
 /// The number of reads in a row that get no answer, after which the others are not tried. Each may take a minute.
 const MAX_UNANSWERED_READS: usize = 2 * CONCURRENCY;
 
-/// Returns the result of each read in order, with an error as text. `on_done` receives the number of finished reads.
+/// Runs a few reads at a time, and returns their results in order, with errors as text. `on_done` receives
+/// the number of finished reads.
 pub(super) async fn gather<T>(
     reads: impl Iterator<Item = impl Future<Output = Result<T, RequestError>>>,
     on_done: impl Fn(usize),
 ) -> Vec<Result<T, String>> {
-    let unanswered: RefCell<Vec<String>> = RefCell::default();
+    let unanswered_in_a_row: RefCell<Vec<String>> = RefCell::default();
     let attempt = async |(index, read)| {
-        if let Some(error) = unanswered.borrow().get(MAX_UNANSWERED_READS - 1) {
+        // The engine has stopped answering, so fail with the same error instead of waiting for another
+        // timeout.
+        if let Some(error) = unanswered_in_a_row.borrow().get(MAX_UNANSWERED_READS - 1) {
             return (index, Err(error.clone()));
         }
         let result: Result<T, RequestError> = IntoFuture::into_future(read).await;
         match &result {
-            Err(error) if error.is_unanswered() => unanswered.borrow_mut().push(error_chain(error)),
-            Ok(_) | Err(_) => unanswered.borrow_mut().clear(),
+            Err(error) if error.is_unanswered() => unanswered_in_a_row.borrow_mut().push(error_chain(error)),
+            Ok(_) | Err(_) => unanswered_in_a_row.borrow_mut().clear(),
         }
         (index, result.map_err(|error| error_chain(&error)))
     };

@@ -61,6 +61,7 @@ struct PipelineMemory {
 }
 
 impl FleetMemory {
+    /// Records that the engine is down at `now`. `start` applies only if no outage is open yet.
     pub(crate) fn record_outage(&mut self, start: UnixMillis, now: UnixMillis) {
         self.outage_seen_at = now;
         if self.outages.last().is_none_or(|latest| latest.end.is_some()) {
@@ -73,12 +74,14 @@ impl FleetMemory {
 
     pub(super) fn end_outage(&mut self, now: UnixMillis) {
         if let Some(latest) = self.outages.last_mut() {
+            // If the watcher was down too, the outage ends shortly after it was last observed.
             latest.end.get_or_insert(now.min(self.outage_seen_at.max(latest.start).plus(MAX_READ_GAP)));
         }
     }
 
     /// Takes the pipelines that have vanished by now. `previous` is the time of the list before.
     pub(super) fn record_vanished(&mut self, names: &[String], previous: UnixMillis) {
+        // Zero means that there was no earlier list, so it is unknown when these vanished.
         let now = if previous == UnixMillis::ZERO { previous } else { self.listed_at };
         let first_missed = |name: &String| self.vanished.get(name).copied().unwrap_or(now);
         self.vanished = names.iter().map(|name| (name.clone(), first_missed(name))).collect();
@@ -95,7 +98,8 @@ impl FleetMemory {
         hidden
     }
 
-    /// Completes a new entry. A pause or resume that is not remembered happened between `previous` and `now`.
+    /// Completes a new entry with what is remembered about its pipeline. A pause or resume that is not
+    /// remembered happened between the `previous` listing and `now`.
     pub(super) fn recall(&self, mut entry: Entry, previous: UnixMillis, now: UnixMillis) -> Entry {
         let Some(known) = self.pipelines.get(&entry.definition.id) else { return entry };
         entry.records.pauses.clone_from(&known.pauses);
@@ -106,6 +110,7 @@ impl FleetMemory {
         entry.remembered_failure.clone_from(&known.failure);
         let has_new_schedule =
             known.definition.as_ref().is_some_and(|known| known.schedule != entry.definition.schedule);
+        // Missed runs are computed from the schedule, and a new schedule does not apply to the past.
         if has_new_schedule && entry.definition.infers_missed_runs() {
             entry.record_new_schedule(now);
         }
@@ -116,10 +121,12 @@ impl FleetMemory {
 }
 
 impl Fleet {
-    /// Brings the memory up to date. `may_return` says whether to keep a pipeline that the engine no longer lists.
+    /// Copies what must survive a restart from the entries into the memory. A pipeline that the engine no
+    /// longer lists is forgotten, unless `may_return` is true for its ID.
     pub(crate) fn remember(&mut self, may_return: impl Fn(&str) -> bool) {
         let now = self.listed_at;
-        // An engine that starts can list a code location for a while before it reports that it does not load.
+        // Stored definitions are kept a little longer: a starting engine can omit a code location's pipelines
+        // for a while before it reports the load error.
         self.memory.pipelines.retain(|id, known| {
             if may_return(id) {
                 return true;
@@ -134,12 +141,14 @@ impl Fleet {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
                 remember_runs(entry, verdict.repaired_at());
-                // The pipeline has existed at least since now.
+                // A verdict is unknown only if there is no time to count from. The pipeline exists now, so
+                // use that.
                 if lacks_creation_time {
                     entry.records.created = Some(now);
                     entry.rejudge(&self.memory.outages, now);
                 }
             }
+            // The definition restores a pipeline that a load error hides, and reveals a changed schedule.
             let is_needed_later = entry.definition.source.is_some() || entry.definition.infers_missed_runs();
             let known = PipelineMemory {
                 pauses: entry.records.pauses.clone(),
@@ -159,14 +168,15 @@ impl Fleet {
 /// Saves the runs that must outlast their deletion: the newest successes, and the oldest failure that is owed.
 fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     let runs = &entry.records.runs;
-    let newest = runs.iter().rfind(|run| run.succeeded_at().is_some());
-    // Without the first repair, each further manual success would count as one.
+    let newest_success = runs.iter().rfind(|run| run.succeeded_at().is_some());
+    // Keep the manual success that was the repair. Otherwise each later one would count as a new repair.
     let repair = runs.iter().find(|run| repaired_at.is_some() && run.succeeded_at() == repaired_at);
-    let manual = repair.or(newest).filter(|run| !run.is_automatic());
-    let automatic = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
-    entry.remembered_successes = automatic.chain(manual).cloned().collect();
+    let manual_success = repair.or(newest_success).filter(|run| !run.is_automatic());
+    let automatic_successes = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
+    entry.remembered_successes = automatic_successes.chain(manual_success).cloned().collect();
 
-    let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-    let failure = owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
-    entry.remembered_failure = failure.map(|run| (run.clone(), entry.definition.retention));
+    let owed_newest_first = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+    let oldest_failure =
+        owed_newest_first.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
+    entry.remembered_failure = oldest_failure.map(|run| (run.clone(), entry.definition.retention));
 }

@@ -31,10 +31,13 @@ impl Fleet {
     /// Brings the verdicts up to date. If the pipelines cannot be listed, the verdicts stay, and the time counts as an outage.
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
-        let engine_time =
-            self.list().await.inspect_err(|_| self.memory.record_outage(previous, wall_clock()))?;
+        let engine_time = self
+            .refresh_listing()
+            .await
+            .inspect_err(|_| self.memory.record_outage(previous, wall_clock()))?;
         self.changes_error =
             self.read_changes(self.changes_read_until).await.err().map(|error| error_chain(&error));
+        // After a failure, the next poll reads the changes from the same time again.
         if self.changes_error.is_none() {
             self.changes_read_until = engine_time;
         }
@@ -51,6 +54,8 @@ impl Fleet {
         self.changes_error.is_some() && self.listed_at.since(self.changes_read_until) > Self::REFRESH_INTERVAL
     }
 
+    /// Applies the runs that have changed since `since`, and marks the pipelines whose history must be read
+    /// again.
     async fn read_changes(&mut self, since: UnixMillis) -> Result<(), RequestError> {
         let known = Vec::from_iter(
             self.entries().map(|entry| Known { pipeline: &entry.definition, runs: &entry.records.runs }),
@@ -68,39 +73,47 @@ impl Fleet {
         Ok(())
     }
 
-    /// Judges every pipeline again. Returns those that may have got worse, and then those whose turn it is.
+    /// Judges every pipeline again, and returns those whose history must be read: first those that may have
+    /// got worse, and then those that are due for a routine refresh.
     fn choose_reads(&mut self, previous_poll: UnixMillis, refresh_interval: Millis) -> Vec<String> {
         let now = self.listed_at;
-        let mut ids = Vec::new();
-        let mut current = Vec::new();
+        let mut to_read = Vec::new();
+        let mut refresh_candidates = Vec::new();
         for (id, entry) in &mut self.entries {
+            // An ignored pipeline's verdict does not depend on its runs, so its history is never read.
             let can_rejudge = !entry.is_stale || entry.settings.ignore;
-            if can_rejudge && entry.rejudge(&self.memory.outages, now) {
+            let is_verdict_current = can_rejudge && entry.rejudge(&self.memory.outages, now);
+            if is_verdict_current {
                 if !entry.settings.ignore {
-                    current.push((entry.read_at, id));
+                    refresh_candidates.push((entry.read_at, id));
                 }
             } else if entry.next_attempt_at() <= now {
+                // Its history is needed, and it is not backing off after a failed read.
                 entry.is_stale = true;
-                ids.push(id.clone());
+                to_read.push(id.clone());
             }
         }
         // Spread the reads over nine tenths of the interval, so that they do not all come due together.
         let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
-        let share =
-            (current.len() as u64).saturating_mul(now.since(previous_poll).as_millis()).div_ceil(cycle_ms);
-        current.sort_unstable();
-        for (position, (read_at, id)) in (0..).zip(current).take(MAX_ROUTINE_READS) {
-            if position < share || now.since(read_at) >= refresh_interval {
-                ids.push(id.clone());
+        let refreshes_per_poll = (refresh_candidates.len() as u64)
+            .saturating_mul(now.since(previous_poll).as_millis())
+            .div_ceil(cycle_ms);
+        // Those that were read longest ago come first.
+        refresh_candidates.sort_unstable();
+        for (position, (read_at, id)) in (0..).zip(refresh_candidates).take(MAX_ROUTINE_READS) {
+            if position < refreshes_per_poll || now.since(read_at) >= refresh_interval {
+                to_read.push(id.clone());
             }
         }
-        ids
+        to_read
     }
 }
 
+/// Replaces the entry's record of a run with its new state. An ignored pipeline keeps no runs.
 fn apply_change(entry: &mut Entry, run: Run) {
     let runs = &mut entry.records.runs;
-    // Screening counts on newest runs without a gap, which an old run that has ended would break.
+    // A screened entry must hold its newest ended runs without a gap, so an older run is dropped once it
+    // ends.
     let oldest_ended = runs.iter().find(|known| known.ended_at().is_some()).map(|known| known.due);
     let is_too_old = matches!(entry.knowledge, Knowledge::Screened(_))
         && run.ended_at().is_some()

@@ -8,29 +8,35 @@ use quorate_explain::{remedies::Remedy, text::escape_line};
 use quorate_types::UnixMillis;
 
 impl Fleet {
-    /// `remedies` must have been fetched after the pipelines were listed, so that they include every pause that those show.
+    /// Records in each entry what the replica's policies have done about it, including which pauses are
+    /// quorate's. Fetch `remedies` after listing the pipelines, so that they cover every listed pause.
     pub(crate) async fn apply_remedies(&mut self, engine: &EngineName, remedies: &[Remedy]) {
         let engine = engine.to_string();
         let mut by_pipeline = std::collections::BTreeMap::<&str, Vec<&Remedy>>::new();
+        // A remedy that names no engine applies to all.
         for remedy in remedies.iter().filter(|remedy| remedy.engine.as_ref().is_none_or(|own| *own == engine))
         {
             by_pipeline.entry(&remedy.pipeline).or_default().push(remedy);
         }
         let mut changed = Vec::new();
         for (id, entry) in &mut self.entries {
-            let own = by_pipeline.get(&*entry.definition.labels.name).map_or(&[][..], Vec::as_slice);
-            entry.reruns_after =
-                own.iter().filter_map(|remedy| remedy.reruns_after).max().unwrap_or(UnixMillis::ZERO);
-            entry.remedy = own.iter().find_map(|remedy| describe(remedy));
+            let its_remedies = by_pipeline.get(&*entry.definition.labels.name).map_or(&[][..], Vec::as_slice);
+            entry.reruns_after = its_remedies
+                .iter()
+                .filter_map(|remedy| remedy.reruns_after)
+                .max()
+                .unwrap_or(UnixMillis::ZERO);
+            entry.remedy = its_remedies.iter().find_map(|remedy| describe(remedy));
             let pause = entry.records.pauses.iter_mut().find(|pause| pause.during.end.is_none());
             if let Some(pause) = pause
                 && !pause.is_by_quorate
-                && own.iter().any(|remedy| remedy.has_paused)
+                && its_remedies.iter().any(|remedy| remedy.has_paused)
             {
                 pause.is_by_quorate = true;
                 changed.push(id.clone());
             }
         }
+        // A pause by quorate pages, and a verdict may get worse only after a full read.
         self.read_histories(changed, None, &|_| ()).await;
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a pipeline that this cannot clear stays unread, so a failed or crowded request costs only time.
 
-use super::{Fleet, Progress, Stage, gather::gather};
+use super::{Fleet, Progress, Stage, entry::Coverage, gather::gather};
 use quorate_engines::reader::NewestRuns;
 use quorate_runtime::clock::wall_clock;
 
@@ -13,9 +13,11 @@ const GROUP_SIZES: [usize; 4] = [16, 10, 8, 4];
 const DECISIVE_RUNS: usize = 10;
 
 impl Fleet {
+    /// Reads the newest runs of many pipelines in each request, and accepts those that are clearly well. The
+    /// others stay unread, so their histories are read later.
     pub(super) async fn screen(&mut self, progress: &dyn Fn(Progress)) {
         let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
-        // Pipelines that run equally often share a page evenly.
+        // Group pipelines that run equally often, so that none crowds the others out of a page of runs.
         unread.sort_by_cached_key(|entry| {
             (entry.definition.is_paused, entry.definition.schedule.as_deref().map(frequency_key))
         });
@@ -32,6 +34,7 @@ impl Fleet {
             let pages = gather(reads, on_done).await;
             let mut crowded_out = Vec::new();
             for (group, page) in ids.chunks(size).zip(pages) {
+                // After a failed request, the group's histories are read one by one instead.
                 let Ok(NewestRuns { mut runs, is_complete }) = page else { continue };
                 for id in group {
                     let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
@@ -39,7 +42,10 @@ impl Fleet {
                     let is_decisive = is_complete || newest.len() >= DECISIVE_RUNS;
                     // Runs from an earlier round are as new as these, so together they still have no gap.
                     newest.into_iter().for_each(|run| entry.records.runs.insert(run));
-                    if !entry.accept_if_well(is_complete, &self.memory.outages, now) && !is_decisive {
+                    let coverage = if is_complete { Coverage::Complete } else { Coverage::NewestRuns };
+                    let is_well = entry.accept_if_well(coverage, &self.memory.outages, now);
+                    // Busier pipelines filled the page, so try this one again in a smaller group.
+                    if !is_well && !is_decisive {
                         crowded_out.push((*id).to_owned());
                     }
                 }
@@ -52,6 +58,7 @@ impl Fleet {
 /// Returns a text that is equal for schedules that differ only in their offset, such as `5 * * * *` and `20 * * * *`.
 fn frequency_key(schedule: &str) -> String {
     let fields = Vec::from_iter(schedule.split_whitespace());
+    // This is not a cron expression.
     if fields.len() < 5 {
         return schedule.to_owned();
     }

@@ -54,7 +54,7 @@ enum Announcement {
 }
 
 impl Tracked {
-    /// Takes the newest observation. Returns why the page has ended, if it has.
+    /// Updates the incident from the newest observation. Returns why the page has ended, if it has.
     pub(super) fn observe(
         &mut self,
         observation: Observation<'_>,
@@ -65,6 +65,7 @@ impl Tracked {
         let verdict = match observation.finding {
             Finding::Judged(verdict) if verdict.status != Status::Unknown => verdict,
             Finding::Judged(_) | Finding::Unreadable => {
+                // Its first verdict comes later, and must still be checked for a long-abandoned pipeline.
                 self.awaits_first_verdict |= is_first_start;
                 self.observe_unknown(observation, now);
                 return None;
@@ -74,25 +75,39 @@ impl Tracked {
                 return None;
             }
             Finding::Warning => {
-                // With a constant key, the chat itself posts it at most once a day.
-                let constant = Announcement::Warning { at: UnixMillis::ZERO };
-                let new = if is_first_start { Announcement::InSummary } else { constant };
-                let announcement = self.open.as_ref().map_or(new, |open| open.announcement);
+                // The time is part of the warning's key. With a fixed one, the chat posts it at most once a
+                // day.
+                let with_fixed_key = Announcement::Warning { at: UnixMillis::ZERO };
+                let if_new = if is_first_start { Announcement::InSummary } else { with_fixed_key };
+                let announcement = self.open.as_ref().map_or(if_new, |open| open.announcement);
                 self.set_open(Urgency::Warning, announcement, observation);
                 return None;
             }
         };
+        self.observe_verdict(verdict, observation, is_first_start, now)
+    }
+
+    /// Opens, updates or closes the incident for a known verdict. Returns why the page has ended, if it has.
+    fn observe_verdict(
+        &mut self,
+        verdict: &Verdict,
+        observation: Observation<'_>,
+        is_first_start: bool,
+        now: UnixMillis,
+    ) -> Option<Ending> {
         let had_page = self.has_page();
-        let was_unknown = std::mem::take(&mut self.reads).is_paging();
+        let paged_as_unreadable = std::mem::take(&mut self.reads).is_paging();
         let was_paused = std::mem::replace(&mut self.was_paused, verdict.is_paused);
         let is_first_verdict = std::mem::take(&mut self.awaits_first_verdict) || is_first_start;
         let notice = self.alerts.update(verdict, now);
         let announcement = match (notice, &self.open) {
+            // What was already broken when the watcher first looked gets no page of its own.
             (Some(_), _) if is_first_verdict && is_dormant(verdict, now) => Announcement::Dormant,
             (Some(_), _) if is_first_start => Announcement::InSummary,
             (Some(Notice::Page), _) => Announcement::Page,
             (Some(Notice::Warning), _) => Announcement::Warning { at: now },
-            (None, Some(open)) if self.alerts.is_paging() || !was_unknown => open.announcement,
+            // Nothing new is sent, so the announcement stays, unless it was the page for being unreadable.
+            (None, Some(open)) if self.alerts.is_paging() || !paged_as_unreadable => open.announcement,
             (Some(Notice::PageEnded) | None, _) => Announcement::None,
         };
         if !self.alerts.is_paging() && verdict.status != Status::Warning {
@@ -114,6 +129,7 @@ impl Tracked {
         })
     }
 
+    /// Pages for a pipeline that has been unreadable for too long, unless it already pages for its runs.
     fn observe_unknown(&mut self, mut observation: Observation<'_>, now: UnixMillis) {
         self.reads = self.reads.after(Input::Unknown { page_after: Some(MIN_PAGING_UNKNOWN) }, now);
         if self.reads.is_paging() && !self.alerts.is_paging() {
@@ -122,7 +138,7 @@ impl Tracked {
         }
     }
 
-    /// Takes a listing without this subject. Returns why the page has ended, if it has.
+    /// Records that a listing lacks this subject. Returns why the page has ended, if it has.
     pub(super) fn observe_absence(&mut self, now: UnixMillis) -> Option<Ending> {
         let had_page = self.has_page();
         let since = *self.absent_since.get_or_insert(now);
@@ -130,10 +146,12 @@ impl Tracked {
             *self = Self::default();
             return had_page.then_some(Ending::Removed);
         }
+        // A warning ends at once. A page waits, because a deploy can hide a pipeline briefly.
         self.open.take_if(|open| open.urgency == Urgency::Warning);
         None
     }
 
+    /// Returns the open incident, if any. A long-abandoned (dormant) pipeline's page is reduced to a warning.
     pub(super) fn to_incident(&self, key: &str) -> Option<Incident> {
         let open = self.open.as_ref()?;
         let mut incident = incident(key.to_owned(), open.urgency, open.subject.clone(), open.message.clone());
@@ -179,6 +197,7 @@ impl Tracked {
         self.open.as_ref().is_some_and(|open| open.urgency == Urgency::Page)
     }
 
+    /// Opens or updates the incident. While its urgency stays the same, its start time never moves forward.
     fn set_open(&mut self, urgency: Urgency, announcement: Announcement, observation: Observation<'_>) {
         let Observation { subject, mut message, .. } = observation;
         // Some problems have no time in the records, and clearing a run moves that of others forward.

@@ -37,11 +37,13 @@ pub struct PipelineExplanation {
 }
 
 impl PipelineExplanation {
+    /// Explains one pipeline. `is_paging` is whether the watcher has an open page for it.
     pub(crate) fn new(engine: &str, fleet: &Fleet, entry: &Entry, is_paging: bool) -> Self {
         let report = PipelineReport::new(fleet, entry);
         let mut explanation = Self {
             engine: engine.to_owned(),
             name: entry.definition.labels.name.clone(),
+            // The worst status sorts first, so `max` reduces a verdict of `Page` without an open page.
             status: if is_paging { Status::Page } else { report.status.max(Status::Warning) },
             is_paused: report.is_paused,
             read_at_ms: fleet.listed_at,
@@ -85,12 +87,14 @@ impl PipelineExplanation {
         self.details.push((label.to_owned(), text.to_owned()));
     }
 
+    /// Adds what is normal for the pipeline, when it will warn and page, and which settings change that.
     fn add_outlook(&mut self, fleet: &Fleet, entry: &Entry, verdict: &Verdict) {
         let now = fleet.listed_at;
         let allowance = verdict.norms.allowance;
         let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
         self.allowance_ms = Some(allowance);
         let schedule = entry.definition.schedule.as_deref().unwrap_or("none");
+        // A period can be learned only from two runs or more.
         if entry.records.runs.automatic().nth(1).is_some() {
             self.add(
                 "schedule",
@@ -100,12 +104,16 @@ impl PipelineExplanation {
             self.add("schedule", schedule);
         }
         self.add("allowance", &format!("{} for a run to succeed", format_elapsed(allowance)));
-        let clock = verdict.debt.as_ref().map(|debt| debt.clock(&entry.records, &fleet.memory.outages, now));
-        let next_due = entry.records.next_due.filter(|due| clock.is_none() && *due > now);
+        // The limits count from the run that the pipeline already owes, or else from the next scheduled run.
+        let owed_for =
+            verdict.debt.as_ref().map(|debt| debt.clock(&entry.records, &fleet.memory.outages, now));
+        let next_due = entry.records.next_due.filter(|due| owed_for.is_none() && *due > now);
+        // Time does not count during a pause or an outage, so nothing can be forecast.
         let is_stopped = verdict.is_paused || fleet.is_scheduler_down();
         if !is_stopped {
-            let late_at =
-                clock.filter(|clock| *clock < allowance).map(|clock| now.plus(allowance).minus(clock));
+            let late_at = owed_for
+                .filter(|elapsed| *elapsed < allowance)
+                .map(|elapsed| now.plus(allowance).minus(elapsed));
             self.warns_at_ms = late_at.or(next_due.map(|due| due.plus(allowance)));
             self.pages_at_ms = verdict.pages_at.into_iter().chain(next_due.map(|due| due.plus(limit))).min();
         }
@@ -135,6 +143,7 @@ impl PipelineExplanation {
         );
         self.add("to change", &change);
         if let Some(every) = entry.settings.every {
+            // Without a label, this line continues the previous one.
             self.add(
                 "",
                 &format!(
@@ -146,7 +155,7 @@ impl PipelineExplanation {
     }
 }
 
-/// Returns a duration as a tag can have it.
+/// Formats a duration for a tag, rounded up to minutes, or to hours if it is longer than three.
 fn round_up(duration: Millis) -> String {
     match duration.as_millis().div_ceil(60_000) {
         minutes if minutes.is_multiple_of(60) || minutes > 180 => format!("{}h", minutes.div_ceil(60)),

@@ -73,6 +73,7 @@ impl EngineMessages<'_> {
             warn(&format!("tag/{}", entry.definition.id), subject, message);
         }
         for (name, since) in &fleet.memory.vanished {
+            // A deploy can hide a pipeline briefly, and one that stays away was probably removed on purpose.
             if (MIN_ABSENCE..VANISHED_WARNING_TIME).contains(&self.now.since(*since)) {
                 warn(
                     &format!("vanished/{name}"),
@@ -81,6 +82,7 @@ impl EngineMessages<'_> {
                 );
             }
         }
+        // A component that is down only warns while nothing needs it. A needed one is an engine fault.
         for component in
             fleet.components.iter().flatten().filter(|component| component.is_needed == Some(false))
         {
@@ -174,6 +176,7 @@ impl EngineMessages<'_> {
         Labels::named(self.name.to_string())
     }
 
+    /// Writes the message about a pipeline's problem. It is empty if the pipeline is well or is not judged.
     fn about_pipeline(&self, entry: &Entry, fleet: &Fleet) -> Message {
         if entry.status() >= Status::Well {
             return Message::default();
@@ -207,6 +210,8 @@ impl EngineMessages<'_> {
         } else {
             entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned())
         };
+        // The name goes into a command that people copy, so it must be safe in a shell and not look like a
+        // flag.
         let is_plain =
             name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
         let name = if is_plain && !name.starts_with('-') { name } else { "NAME" };
@@ -234,13 +239,15 @@ impl EngineMessages<'_> {
             components.filter(|component| component.is_needed == Some(true) && !component.is_healthy);
         let mut message = self.about_component(down.next()?);
         message.related.extend(down.map(|component| self.about_component(component).title));
-        // Nothing may have needed it until now, or it may be starting after an outage of the whole engine.
+        // Do not count from an old heartbeat, which would page at once. The component may have been unneeded
+        // until now, or may be starting after an outage of the whole engine.
         if self.now.since(message.since) > MAX_READ_GAP {
             message.since = self.now;
         }
         Some(message)
     }
 
+    /// Describes a component that is down, and the effect on the pipelines.
     fn about_component(&self, component: &Component) -> Message {
         let last_sign = match component.last_heartbeat {
             Some(time) => format!("Its last heartbeat was at {}.", format_date(time)),
@@ -276,6 +283,8 @@ impl EngineMessages<'_> {
             Some(RequestError::Http(HttpError::Untrusted { .. })) => {
                 format!("Check {}'s certificate, and the CA that quorate is given for it.", self.product())
             }
+            // An unexpected body, a 4xx status or a redirect suggests that something other than the API
+            // answered.
             Some(RequestError::Malformed { .. }) => wrong_url(),
             Some(cause)
                 if cause
@@ -300,7 +309,7 @@ impl EngineMessages<'_> {
         }
     }
 
-    /// Describes a replica that does not say what it has done.
+    /// Describes a replica from which the watcher cannot fetch what its policies have done.
     pub(crate) fn about_replica(&self, error: String) -> Message {
         Message {
             seen: format!(
@@ -315,32 +324,33 @@ impl EngineMessages<'_> {
         }
     }
 
-    /// Describes the queries that fail although the pipelines can be listed, if any.
+    /// Describes an engine that can be read only in part: some queries fail, or it lists no pipelines at all.
+    /// Returns `None` if neither applies.
     pub(crate) fn about_failed_queries(
         &self,
         fleet: &Fleet,
         pools_error: Option<&String>,
     ) -> Option<Message> {
-        let no_details = (fleet.components.is_ok() && !fleet.knows_components())
+        let triggerer_error = (fleet.components.is_ok() && !fleet.knows_components())
             .then(|| "the query for deferred tasks failed".to_owned());
         let queries = [
-            ("whether its triggerer is needed", no_details.as_ref()),
+            ("whether its triggerer is needed", triggerer_error.as_ref()),
             ("the state of its scheduler", fleet.components.as_ref().err()),
             ("its import errors", fleet.load_errors.as_ref().err()),
             ("its dead runs and failing sensors", fleet.blockers.as_ref().err()),
             ("its newest runs", fleet.changes_error.as_ref()),
             ("its pools", pools_error),
         ];
-        let (unknown, errors): (Vec<_>, Vec<_>) =
+        let (unreadable_parts, errors): (Vec<_>, Vec<_>) =
             queries.into_iter().filter_map(|(what, error)| Some((what, error?.clone()))).unzip();
         let seen = if fleet.entries.is_empty() {
             format!("{}.", words::describe_empty_engine(self.name.engine))
-        } else if unknown.is_empty() {
+        } else if unreadable_parts.is_empty() {
             return None;
         } else {
             format!(
                 "quorate cannot read {}, so it can miss problems. It still judges the {}s.",
-                unknown.join(" or "),
+                unreadable_parts.join(" or "),
                 self.noun()
             )
         };
@@ -365,7 +375,7 @@ impl EngineMessages<'_> {
     }
 }
 
-/// Returns the end of a title.
+/// Returns the words for a pipeline's worst problem, which follow its name in a title.
 fn state_of(entry: &Entry) -> &'static str {
     let Some(verdict) = entry.verdict() else { return "cannot be checked" };
     let Some(problem) = verdict.problems.first() else { return "cannot be checked" };
@@ -385,6 +395,7 @@ fn state_of(entry: &Entry) -> &'static str {
     }
 }
 
+/// Returns what the reader of a page should do first.
 fn next_step(entry: &Entry, engine: EngineType) -> String {
     let noun = engine.pipeline();
     let log = if engine == EngineType::Airflow { "the failed task's log" } else { "its error" };
@@ -392,9 +403,11 @@ fn next_step(entry: &Entry, engine: EngineType) -> String {
         return format!("Fix its {}.", engine.code());
     }
     match entry.run_to_inspect() {
+        // The run stands for a failed attempt of a schedule or sensor to start one.
         Some(run) if !Definition::is_recorded(&run.id) => {
             "Read the error of its schedule or sensor.".to_owned()
         }
+        // The engine has deleted the run.
         Some(run) if !Definition::can_show(&run.id) => {
             "Its run is gone, so look in the stored logs, or start one by hand.".to_owned()
         }
@@ -410,7 +423,7 @@ fn next_step(entry: &Entry, engine: EngineType) -> String {
     }
 }
 
-/// Returns the cause in quorate's words, and the engine's error text, which can hold secrets.
+/// Returns the cause in quorate's words, and separately the engine's error text, which can hold secrets.
 fn split_cause(entry: &Entry, engine: EngineType) -> (Option<String>, Option<String>) {
     if let Some(LoadError { file, error }) = &entry.definition.load_error {
         return (Some(format!("the {} {file} does not load", engine.code())), Some(error.clone()));

@@ -57,6 +57,7 @@ impl Report<'_> {
         }
     }
 
+    /// Renders the notices that would have been sent in the past period, if the report covers one.
     fn past_card(&self) -> Markup {
         let Some(past) = &self.summary.past else { return html! {} };
         let noisiest = self.noisiest();
@@ -101,13 +102,15 @@ impl Report<'_> {
         }
     }
 
+    /// Renders a pipeline's newest runs as a row of small links, oldest first.
     fn strip(&self, pipeline: &PipelineReport<'_>) -> Markup {
         let runs = pipeline.entry.records.runs.iter();
         let older = runs.len().saturating_sub(STRIP_RUNS);
         html! {
             span.run-strip {
                 @for run in runs.skip(older) {
-                    // A thousand strips would otherwise add 20,000 stops for the tab key.
+                    // `tabindex` keeps the links out of the tab order, where a thousand strips would add
+                    // 20,000 stops.
                     a.(state_word(run)).manual[!run.is_automatic()] tabindex="-1" title=(describe_run(run))
                         href=[self.fleet.link(pipeline.entry, Some(&run.id))] {}
                 }

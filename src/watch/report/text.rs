@@ -64,6 +64,7 @@ fn list_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String>
 }
 
 impl Report<'_> {
+    /// Describes the work in the engine that belongs to no pipeline, if there is any.
     pub(super) fn describe_unscheduled(&self) -> Option<String> {
         match &self.fleet.unscheduled {
             Ok(work) if work.is_empty() => None,
@@ -89,6 +90,7 @@ impl Report<'_> {
         writeln!(f)
     }
 
+    /// Writes the estimated notices of the past period, and the pipelines that would have sent the most.
     fn write_past(&self, f: &mut fmt::Formatter<'_>, past: &PastNotices) -> fmt::Result {
         writeln!(f, "{past}")?;
         let noisiest = self.noisiest();

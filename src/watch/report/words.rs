@@ -10,7 +10,7 @@ use quorate_engines::{
 use quorate_explain::text::{format_count, format_date, format_elapsed};
 use quorate_pipelines::{Debt, Reason, Status, Verdict};
 
-/// Says what is wrong with a pipeline, if anything is.
+/// Describes a pipeline's worst problem, if it has one.
 pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
     if let Knowledge::Unreadable { error, .. } = &entry.knowledge {
         return Some(format!("its runs could not be read: {error}"));
@@ -19,7 +19,7 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
     if verdict.status == Status::Unknown {
         return Some("it has never run, and the engine does not say since when it exists".to_owned());
     }
-    let limit = entry.records.failure_limit.map_or(0, |limit| limit.get().into());
+    let failure_limit = entry.records.failure_limit.map_or(0, |failure_limit| failure_limit.get().into());
     let text = match verdict.problems.first()?.reason {
         Reason::Overdue | Reason::PastDeadline | Reason::Failed | Reason::Late
             if entry.definition.has_failing_trigger() =>
@@ -30,9 +30,10 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
             describe_debt(verdict.debt.as_ref()?, entry.omits_owed_runs)
         }
         Reason::NoSuccess => "it has gone too long without a successful run".to_owned(),
+        // These two mention the pause themselves, so they return before the suffix is added.
         Reason::PausedByQuorate => return Some("quorate has paused it".to_owned()),
         Reason::FailureLimit => {
-            let failures = format_count(limit, "failed run");
+            let failures = format_count(failure_limit, "failed run");
             return Some(format!("it is paused, and has reached the engine's limit of {failures} in a row"));
         }
         Reason::NotLoading => "its code does not load".to_owned(),
@@ -45,6 +46,7 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
     Some(if verdict.is_paused { format!("{text}; it is paused") } else { text })
 }
 
+/// Describes the runs since the last success. `is_lower_bound` means that older failures were not read.
 fn describe_debt(debt: &Debt, is_lower_bound: bool) -> String {
     let due = format_date(debt.oldest_due);
     match (debt.failed, &debt.oldest_run) {
@@ -58,9 +60,10 @@ fn describe_debt(debt: &Debt, is_lower_bound: bool) -> String {
     }
 }
 
-/// Says what would have been normal, and when a warning becomes a page.
+/// Describes what would have been normal, and when a warning becomes a page.
 pub(super) fn describe_expectation(entry: &Entry, engine: EngineType) -> Option<String> {
     let verdict = entry.verdict()?;
+    // A deadline that is shorter than the learned allowance is what the team expects.
     let allowance = verdict.norms.allowance;
     let allowance =
         format_elapsed(entry.settings.deadline.map_or(allowance, |deadline| deadline.min(allowance)));

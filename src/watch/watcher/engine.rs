@@ -77,6 +77,8 @@ impl EngineReader {
         }
     }
 
+    /// Polls the fleet for changes. If there is none yet, or it is too far behind, reads the engine from
+    /// scratch.
     async fn read_pipelines(&mut self) -> Result<(), RequestError> {
         if let Some(fleet) = &mut self.current.fleet
             && !fleet.is_far_behind()
@@ -91,8 +93,10 @@ impl EngineReader {
             tracing::info!(target: LOG_TARGET, engine = %self.current.name, "reading {product} at {}", self.connector.url());
             Arc::clone(self.reader.insert(reader))
         };
+        // The first read is limited only by the engine's own quota. Later polls are throttled below.
         reader.set_budget(reader.quota()).await;
-        // Within a quota, the routine reads fetch the recent runs of the pipelines that are well.
+        // With a quota, read only the problems now. Later polls fetch the runs of the pipelines that are
+        // well.
         let depth = if reader.quota().is_some() { Depth::Problems } else { Depth::RecentRuns };
         let memory = self.current.memory.fleet.clone();
         let fleet = Fleet::resume(
@@ -109,6 +113,8 @@ impl EngineReader {
         Ok(())
     }
 
+    /// Fetches what the replica's policies have done about the pipelines, and tracks whether the replica
+    /// answers. Returns the ending of the page about the replica, if that has ended.
     async fn read_remedies(&mut self, replica: Option<&ReplicaAddress>) -> Endings {
         let Snapshot { name, fleet: Some(fleet), memory, latest, .. } = &mut self.current else {
             return Endings::new();
@@ -117,7 +123,7 @@ impl EngineReader {
         if let Some(replica) = replica {
             match replica.fetch_remedies().await {
                 Ok(remedies) => fleet.apply_remedies(name, &remedies).await,
-                // The two start together, and the replica takes longer.
+                // Ignore a failure in the first read: the replica starts with the watcher, and takes longer.
                 Err(_) if matches!(latest, LatestRead::None) => return Endings::new(),
                 Err(error) => {
                     let messages = EngineMessages { name, url: &memory.url, now: wall_clock() };
@@ -128,7 +134,8 @@ impl EngineReader {
         memory.incidents.observe_fault(name, FaultKind::Replica, fault, wall_clock())
     }
 
-    /// Reads the causes and the pools. Returns why the pools could not be read, if so.
+    /// Reads the causes of problems and the load of the pools. Returns the error if the pools could not be
+    /// read.
     async fn read_details(&mut self) -> Option<String> {
         let fleet = self.current.fleet.as_mut()?;
         let reader = Arc::clone(&fleet.reader);
@@ -137,6 +144,7 @@ impl EngineReader {
         let can_run = |id: &str| unpaused.contains(id);
         let pools = reader.read_pools(&can_run, fleet.listed_at);
         let (pools, ()) = tokio::join!(tokio::time::timeout(POOLS_TIMEOUT, pools), fleet.refresh_causes());
+        // A failed read must not leave old values in the gauges.
         self.current.pools.clear();
         match pools {
             Ok(Ok(pools)) => self.current.pools = pools,
@@ -146,6 +154,7 @@ impl EngineReader {
         None
     }
 
+    /// Updates the memory and all incidents after the pipelines were read. Returns the pages that have ended.
     fn record_success(&mut self, pools_error: Option<&String>) -> Endings {
         let Snapshot { name, fleet: Some(fleet), memory, latest, .. } = &mut self.current else {
             return Endings::new();
@@ -153,11 +162,12 @@ impl EngineReader {
         let incidents = &mut memory.incidents;
         fleet.remember(|id| incidents.is_tracked(&name.pipeline_key(id)));
         memory.fleet.clone_from(&fleet.memory);
+        // Log only the first success, and a recovery.
         if !matches!(latest, LatestRead::Succeeded(_)) {
             tracing::info!(target: LOG_TARGET, engine = %name, "read {}", Report::new(fleet, None).summary);
         }
         *latest = LatestRead::Succeeded(Stopwatch::start());
-        // A component is known to have been down only when it was asked, however long the other reads took.
+        // Use the time of the health check, so that slow reads after it do not lengthen a component's outage.
         let now = fleet.listed_at;
         let messages = EngineMessages { name, url: &memory.url, now };
         let state = match messages.about_scheduler(fleet) {
@@ -166,6 +176,7 @@ impl EngineReader {
             None => EngineState::SchedulerUnknown,
         };
         let mut endings = incidents.observe_engine(name, state, now);
+        // The outage has its own page, and no other incident opens or ends while it lasts.
         if fleet.is_scheduler_down() {
             return endings;
         }
@@ -173,10 +184,13 @@ impl EngineReader {
         endings.extend(incidents.observe_fault(name, FaultKind::FailedQueries, failed_queries, now));
         let down = messages.about_needed_components(fleet);
         let is_unknown = |open: &Message| messages.is_unknown_component(fleet, &open.thing);
-        if down.is_some() || !incidents.component_fault().is_some_and(is_unknown) {
+        // An open component fault must not end merely because that component's state could not be read.
+        let is_state_known = down.is_some() || !incidents.component_fault().is_some_and(is_unknown);
+        if is_state_known {
             endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
         }
-        // A brief error must not keep pipelines out of the first summary, so that waits for one more read.
+        // The first start's summary waits for one more read, so that a brief error keeps no pipeline out of
+        // it.
         let has_unreadable = fleet.entries().any(|entry| entry.unreadable_since().is_some());
         let awaits_retry = incidents.is_first_start() && has_unreadable && !self.has_awaited_retry;
         self.has_awaited_retry |= awaits_retry;
@@ -197,6 +211,7 @@ impl EngineReader {
         let error = cause.map_or_else(too_slow, |cause| error_chain(cause));
         let message = EngineMessages { name, url: &memory.url, now: started }
             .about_unreadable_engine(error.clone(), cause);
+        // Log only the first failure in a row.
         if !matches!(latest, LatestRead::Failed) {
             tracing::warn!(target: LOG_TARGET, engine = %name, error, next = message.next, "cannot read the engine; this pages after 3 minutes");
         }
@@ -206,7 +221,7 @@ impl EngineReader {
             memory.fleet.outages.clone_from(&fleet.memory.outages);
         }
         memory.fleet.record_outage(started, now);
-        // An upgrade from Airflow 2 to 3 removes the routes.
+        // An upgrade from Airflow 2 to 3 removes the routes, so connect again to detect the new API.
         if matches!(cause.and_then(RequestError::status).map(u16::from), Some(404 | 405 | 410)) {
             self.reader = None;
             *fleet = None;

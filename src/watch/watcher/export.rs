@@ -53,7 +53,9 @@ impl MetricsTarget {
         self.post_samples(&Vec::from_iter(gauges.iter().map(to_sample))).await
     }
 
+    /// Posts samples in batches, and stops at the first batch that is refused in whole or in part.
     pub(super) async fn post_samples(&self, samples: &[Value]) -> Result<(), ExportError> {
+        // The configured URL may end with the path already.
         let url = format!("{}/v1/samples", self.url.trim_end_matches('/').trim_end_matches("/v1/samples"));
         for part in samples.chunks(GAUGES_PER_REQUEST) {
             let body = json!({ "source": self.source, "samples": part });

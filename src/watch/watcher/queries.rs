@@ -57,14 +57,16 @@ impl RunningQuery {
         settings.queries.iter().map(start).collect()
     }
 
-    /// Returns the gauge's values at a time. A result that comes after that window would be of no use.
+    /// Returns the gauge's values at `at`. For a while after an outage of the server, it returns none.
     pub(crate) async fn evaluate(&mut self, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
+        // A result that arrives after the window has ended would be of no use.
         let timeout = Duration::from_millis(self.interval.as_millis() - delay(self.interval).as_millis());
         let limits = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         let parameters = self.query.parameters(&(at..=at), self.interval);
         let response = self.client.get(GaugeQuery::PATH, &parameters, limits).await;
         self.failures_in_a_row = if response.is_ok() { 0 } else { self.failures_in_a_row.saturating_add(1) };
-        // The server may have missed scrapes, and a rate is too low while its range starts in that gap.
+        // Repeated failures mean that the server may have missed scrapes. A rate is too low while its range
+        // overlaps that gap, so the values are withheld for that long.
         if self.failures_in_a_row > 1 {
             self.withheld_until = at.plus(longest_range(&self.query.expression).min(MAX_WITHHELD));
         }
@@ -73,7 +75,7 @@ impl RunningQuery {
         Ok(if at <= self.withheld_until { BTreeMap::new() } else { values })
     }
 
-    /// Posts the gauge, and returns why that was not possible, if so.
+    /// Evaluates the query and posts its gauge. Returns an error message if either step fails.
     async fn post(&mut self, at: UnixMillis, target: &MetricsTarget) -> Option<String> {
         let values = match self.evaluate(at).await {
             Ok(values) => values,
@@ -106,6 +108,7 @@ pub(crate) fn newest_due_time(interval: Millis) -> UnixMillis {
     WindowIndex::from_time(wall_clock().minus(delay(interval)), interval).start(interval)
 }
 
+/// Posts every query's gauge once in each interval, for ever, and keeps an incident open while any fails.
 pub(super) async fn keep_posting(
     settings: &PrometheusSettings,
     client: &PrometheusClient,
@@ -119,6 +122,7 @@ pub(super) async fn keep_posting(
         let at = newest_due_time(interval);
         let errors = join_all(queries.iter_mut().map(|query| query.post(at, target))).await;
         let errors = Vec::from_iter(errors.into_iter().flatten());
+        // Log only when failures start or end.
         match (errors.first(), failing_since) {
             (Some(error), None) => {
                 tracing::warn!(target: LOG_TARGET, error, "a query fails, so its gauge has no value");
@@ -129,12 +133,13 @@ pub(super) async fn keep_posting(
         failing_since = (!errors.is_empty()).then(|| failing_since.unwrap_or(at));
         shared.set_query_incident(failing_since.map(|since| to_incident(errors, since, client.url())));
         let next = at.plus(interval).plus(delay(interval)).plus(Millis::new(1));
-        // The limit matters if the clock is set back.
+        // Sleep for at most one interval, in case the clock was set back.
         tokio::time::sleep(Duration::from_millis(next.since(wall_clock()).min(interval).as_millis())).await;
     }
 }
 
-/// It only warns, because a replica pages for each policy that needs the gauge.
+/// Returns the incident for failing queries. It only warns, because a replica pages for each policy that
+/// needs a missing gauge.
 fn to_incident(mut errors: Vec<String>, since: UnixMillis, url: &str) -> Incident {
     let seen = format!("No value is posted for {}.", format_count(errors.len(), "gauge"));
     errors.truncate(MAX_QUOTED_ERRORS);

@@ -88,6 +88,7 @@ async fn serve_pipelines(
         return Ok(Json(explanations));
     }
     let engines = shared.engines();
+    // The name may belong to an engine that has not been read yet.
     if shared.subjects().is_none() {
         let error = "the watcher has not read every engine yet; `quorate status` shows why";
         return Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_owned()));
@@ -110,9 +111,11 @@ async fn post_silence(
 ) -> Result<Json<SilenceResponse>, Refusal> {
     let Json(SilenceRequest { name, duration_ms, reason }) =
         request.map_err(|error| Refusal::bad_request(error.body_text()))?;
+    // A duration of zero ends a silence, which needs no reason, and whose pipeline may be gone.
     if duration_ms > Millis::ZERO {
         check_reason(&reason).map_err(Refusal::bad_request)?;
-        // A mistyped name would let the pages through.
+        // Refuse a mistyped name, which would let the pages through. That needs every engine to have been
+        // read.
         if let Some(subjects) = shared.subjects()
             && !subjects.iter().any(|subject| subject.has_name(&name))
         {
@@ -124,9 +127,9 @@ async fn post_silence(
         }
     }
     let until_ms = shared.pager.silence(&name, duration_ms, &reason).await.map_err(|error| {
-        let is_ours = error == SilenceError::NotStored;
+        let is_server_error = error == SilenceError::NotStored;
         Refusal(
-            if is_ours { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST },
+            if is_server_error { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST },
             error.to_string(),
         )
     })?;

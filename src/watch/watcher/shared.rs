@@ -48,6 +48,7 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
+    /// Starts the pager with the incidents from the stored state, so that their pages stay open.
     pub(super) fn start(
         engines: Vec<Arc<Snapshot>>,
         WatchState { sender_id, history, .. }: WatchState,
@@ -59,9 +60,10 @@ impl SharedState {
         let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
         let routes = delivery.routes().to_vec();
         let is_restored = file.is_restored();
+        let uptime = Millis::ZERO;
         let first = Assessment {
-            state: store(&sender_id, &engines, &history),
-            ..assess(&engines, Millis::ZERO, is_restored)
+            state: serialize_state(&sender_id, &engines, &history),
+            ..assess(&engines, uptime, is_restored)
         };
         let pager = Pager::start(delivery, sender, file, first);
         Self {
@@ -78,7 +80,8 @@ impl SharedState {
         }
     }
 
-    /// Takes the result of a read, and returns the same snapshot.
+    /// Replaces the snapshot of the engine at `index`, records how its incidents have changed, and passes
+    /// them to the pager. Returns the same snapshot.
     pub(super) fn update(&self, index: usize, snapshot: Arc<Snapshot>, endings: Endings) -> Arc<Snapshot> {
         let mut engines = lock(&self.engines);
         let changes = list_changes(&engines[index].incidents(), &snapshot.incidents(), wall_clock());
@@ -88,7 +91,7 @@ impl SharedState {
         engines[index] = Arc::clone(&snapshot);
         self.pager.publish(Assessment {
             endings,
-            state: store(&self.sender_id, &engines, &history),
+            state: serialize_state(&self.sender_id, &engines, &history),
             ..self.assess(&engines)
         });
         snapshot
@@ -110,7 +113,8 @@ impl SharedState {
         *lock(&self.query_incident) = incident;
     }
 
-    /// Records the result of a task that is repeated. `task` completes "cannot".
+    /// Records the latest result of a repeated task, and logs when it starts or stops failing. `task` is a
+    /// verb phrase, such as "post the gauges".
     pub(super) fn set_error(&self, task: &'static str, error: Option<String>) {
         let mut errors = lock(&self.errors);
         match (errors.remove(task), &error) {
@@ -138,7 +142,8 @@ impl SharedState {
         let mut incidents = Vec::new();
         for engine in self.engines() {
             for incident in engine.incidents() {
-                let listed = ListedIncident::new(&engine.name, incident, &[]);
+                let no_silences = &[];
+                let listed = ListedIncident::new(&engine.name, incident, no_silences);
                 let scope = if listed.key == FaultKind::Outage.key(&engine.name) {
                     IncidentScope::Outage
                 } else if listed.is_about_engine() {
@@ -203,11 +208,13 @@ impl SharedState {
         }
     }
 
+    /// Lists the watcher's own failures, and the settings that match no pipeline.
     fn list_notes(&self, engines: &[Arc<Snapshot>]) -> Vec<String> {
         let mut notes = Vec::from_iter(
             lock(&self.errors).iter().map(|(task, error)| format!("the watcher cannot {task}: {error}")),
         );
         notes.extend(self.pager.save_error().map(|error| format!("the state cannot be saved: {error}")));
+        // A setting counts as unmatched only once every engine has been read.
         if let Some(subjects) = self.subjects() {
             let mut pipelines = Vec::new();
             for engine in engines {
@@ -220,7 +227,7 @@ impl SharedState {
         notes
     }
 
-    /// Explains each pipeline that has this name, alone or after its engine's.
+    /// Explains each pipeline that is called `name`, which may have the form `engine/pipeline`.
     pub(super) fn explain(&self, name: &str) -> Vec<PipelineExplanation> {
         let status = self.status();
         let mut explanations = Vec::new();
@@ -248,10 +255,11 @@ impl SharedState {
     }
 }
 
+/// Collects the engines' incidents for the pager, and decides whether the heartbeat may be called.
 fn assess(engines: &[Arc<Snapshot>], uptime: Millis, is_restored: bool) -> Assessment {
     let mut incidents = Vec::new();
     for engine in engines {
-        // A page may have ended after the backup, so it is sent again once a read has confirmed it.
+        // A page from a backup may have ended since, so it is not sent until the engine has been read.
         let is_confirmed = !is_restored || !matches!(engine.latest, LatestRead::None);
         let open = engine.memory.incidents.to_deliver(&engine.name);
         incidents.extend(open.into_iter().map(|incident| Incident { is_confirmed, ..incident }));
@@ -265,7 +273,11 @@ fn assess(engines: &[Arc<Snapshot>], uptime: Millis, is_restored: bool) -> Asses
     }
 }
 
-fn store(sender_id: &str, engines: &[Arc<Snapshot>], history: &History) -> Option<serde_json::Value> {
+fn serialize_state(
+    sender_id: &str,
+    engines: &[Arc<Snapshot>],
+    history: &History,
+) -> Option<serde_json::Value> {
     let engines = engines.iter().map(|engine| (engine.name.to_string(), engine.memory.clone())).collect();
     serde_json::to_value(WatchState { sender_id: sender_id.to_owned(), engines, history: history.clone() })
         .ok()

@@ -45,12 +45,14 @@ impl Snapshot {
         self.memory.incidents.is_paging(&self.name.pipeline_key(&entry.definition.id))
     }
 
+    /// Returns the gauges that the latest read confirms. After a failed read, that is only `engine_up` = 0.
     pub(super) fn gauges(&self) -> Vec<Gauge> {
         let fleet = match (self.latest, &self.fleet) {
             (LatestRead::Failed, _) => None,
             (LatestRead::Succeeded(ended), Some(fleet)) if ended.elapsed() < MAX_READ_AGE => Some(fleet),
             (LatestRead::None | LatestRead::Succeeded(_), _) => return Vec::new(),
         };
+        // The scheduler was down and its state is now unknown, so no value can be trusted.
         if self.memory.incidents.was_scheduler_down && fleet.is_some_and(|fleet| fleet.components.is_err()) {
             return Vec::new();
         }

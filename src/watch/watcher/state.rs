@@ -36,7 +36,8 @@ pub(super) struct EngineMemory {
 }
 
 impl WatchState {
-    /// Reads the state of these engines, and logs for which of them there is none.
+    /// Reads the stored state, or creates an empty one. The state of an engine whose URL or namespace has
+    /// changed is dropped, because it describes another installation.
     pub(super) fn read(directory: &Path, engines: &[(EngineName, Connector)]) -> (StateFile, Self) {
         let file = StateFile::read(directory);
         let path = directory.join(STATE_FILE);
@@ -46,6 +47,7 @@ impl WatchState {
                 "no usable state was found, so this is a first start: one summary will list what is already broken; \
                  resolve any pages of an earlier watcher by hand"
             );
+            // The ID must differ between watchers, so that one cannot end another's pages.
             let first_url = engines.first().map(|(_, connector)| connector.url());
             let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
             let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
