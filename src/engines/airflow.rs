@@ -108,15 +108,17 @@ impl AirflowApi {
         Self { connection, generation: Generation::Three }
     }
 
-    /// Creates a reader's client for the version that the server has, if that is 2.10 or later.
+    /// Asks the server for its version, and creates a reader's client with the matching login method. Refuses
+    /// versions before 2.10.
     pub async fn detect(endpoint: Endpoint, login: Login) -> Result<(Self, AirflowVersion), RequestError> {
         let transport = Transport::new(endpoint, READER_LIMITS);
         // Airflow gives its version to anyone, but a proxy may ask for the token.
-        let token = if let Login::Token(_) = login { login.clone() } else { Login::Anonymous };
-        let before_login = Connection::new(transport.clone(), credentials(token, None));
+        let token_only = if let Login::Token(_) = login { login.clone() } else { Login::Anonymous };
+        let before_login = Connection::new(transport.clone(), credentials(token_only, None));
         let version: AirflowVersion = match before_login.read(&Request::get("/api/v2/version")).await {
             Ok(version) => version,
             Err(error @ RequestError::Http(_)) => return Err(error),
+            // The server answered, so it may be Airflow 2. If not, the first error is the relevant one.
             Err(error) => before_login.read(&Request::get("/api/v1/version")).await.map_err(|_| error)?,
         };
         version.require((2, 10), "quorate reads Airflow 2.10 or later")?;
@@ -124,6 +126,7 @@ impl AirflowApi {
         let method = match (generation, &login) {
             (Generation::Three, _) => Some(LoginMethod::Token),
             (Generation::Two, Login::Password { .. }) => {
+                // Without a login form, the password is sent with each request instead.
                 has_password_form(&transport).await?.then_some(LoginMethod::Form)
             }
             (Generation::Two, Login::Anonymous | Login::Token(_)) => None,
@@ -156,7 +159,7 @@ impl AirflowApi {
             Ok(answer) => Ok(answer),
             Err(error) => {
                 let doing = format!("{doing} at {}", self.connection.url());
-                Err(self.name_airflow_2(error).await.while_doing(doing, next_step_for_status))
+                Err(self.diagnose_airflow_2(error).await.while_doing(doing, next_step_for_status))
             }
         }
     }
@@ -165,11 +168,12 @@ impl AirflowApi {
     pub(crate) async fn read<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
         match self.connection.read(request).await {
             Ok(answer) => Ok(answer),
-            Err(error) => Err(self.name_airflow_2(error).await),
+            Err(error) => Err(self.diagnose_airflow_2(error).await),
         }
     }
 
-    /// Returns every entry that exists while the pages are read, by `key`. A large fleet changes too often to start over.
+    /// Reads all pages of a list into a map by `key`. It returns every entry that exists throughout the read,
+    /// and adjusts to changes instead of starting over, because a large fleet changes too often.
     pub(crate) async fn list<T: DeserializeOwned, K: Ord>(
         &self,
         list: &str,
@@ -181,27 +185,29 @@ impl AirflowApi {
         for _ in 0..MAX_PAGES {
             let Page { entries, total_entries: total } =
                 self.read(&Request::get(page_path(list, offset))).await?;
-            let earlier = previous_total.replace(total).unwrap_or(total);
-            if total < earlier {
+            let total_before = previous_total.replace(total).unwrap_or(total);
+            if total < total_before {
                 // Deletions have moved later entries into pages that were already read.
-                offset = offset.saturating_sub(earlier - total);
+                offset = offset.saturating_sub(total_before - total);
                 continue;
             }
             offset += entries.len();
-            let known = all.len();
+            let count_before = all.len();
             all.extend(entries.into_iter().map(|entry| (key(&entry), entry)));
-            if offset >= total && (all.len() >= total || all.len() > known) {
+            // The last page ends the read, unless entries are missing and it only repeated known ones.
+            if offset >= total && (all.len() >= total || all.len() > count_before) {
                 return Ok(all);
             }
-            if all.len() == known && total == earlier {
+            // Neither a new entry nor a changed total: further requests would make no progress.
+            if all.len() == count_before && total == total_before {
                 return Err(RequestError::ListChanged);
             }
         }
         Err(RequestError::TooManyPages(MAX_PAGES))
     }
 
-    /// Refuses a version that exports timings as gauges, from which runs cannot be counted. A proxy may hide the
-    /// version, which is no error.
+    /// Fails if Airflow is older than 3.3, whose metrics are needed to count runs, or if the login is
+    /// refused.
     pub(crate) async fn check_counts_runs(&self) -> Result<(), RequestError> {
         match self.read::<AirflowVersion>(&Request::get("/api/v2/version")).await {
             Ok(version) => version.require(
@@ -210,12 +216,15 @@ impl AirflowApi {
                  and run this command again",
             ),
             Err(error @ (RequestError::OldAirflow { .. } | RequestError::LoginRefused { .. })) => Err(error),
+            // A proxy may hide the version.
             Err(_) => Ok(()),
         }
     }
 
-    /// Replaces the error with one about the version, if it is how Airflow 2 answers a route of Airflow 3.
-    async fn name_airflow_2(&self, error: RequestError) -> RequestError {
+    /// Returns an error about the version if `error` arose because the server is Airflow 2, and otherwise
+    /// `error`.
+    async fn diagnose_airflow_2(&self, error: RequestError) -> RequestError {
+        // Airflow 2 answers a route of Airflow 3 with an error page instead of JSON.
         let is_unknown_route = matches!(
             error,
             RequestError::Refused {

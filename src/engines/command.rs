@@ -20,8 +20,8 @@ const MAX_STDERR_BYTES: u64 = 4 * 1024;
 /// worker never closes the pipes.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 
-/// Runs a command, which is called `name` in errors, and returns its output. That may have up to `max_output` bytes, or is
-/// discarded if there is no such limit.
+/// Runs a command with `input`, and returns its output. `name` identifies it in errors. More than
+/// `max_output` bytes are an error, and with `None` the output is discarded.
 pub async fn run_command(
     mut command: Command,
     name: &str,
@@ -29,7 +29,8 @@ pub async fn run_command(
     timeout: Duration,
     max_output: Option<u64>,
 ) -> Result<Vec<u8>, ActuatorError> {
-    let keep = max_output.map_or(0, |most| most + 1);
+    // One extra byte reveals that the limit was exceeded.
+    let keep = max_output.map_or(0, |limit| limit + 1);
     let failed = |source| ActuatorError::Command { command: name.to_owned(), source };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(failed)?;
@@ -47,19 +48,19 @@ pub async fn run_command(
         let complaint = String::from_utf8_lossy(&complaint).trim().to_owned();
         return Err(ActuatorError::Failed { command: name.to_owned(), status, complaint });
     }
-    if let Some(most) = max_output
-        && output.len() as u64 > most
+    if let Some(limit) = max_output
+        && output.len() as u64 > limit
     {
         return Err(ActuatorError::WrongAnswer {
             doing: format!("use the output of {name}"),
-            problem: format!("it printed more than {most} bytes; print anything else to standard error"),
+            problem: format!("it printed more than {limit} bytes; print anything else to standard error"),
         });
     }
     Ok(output)
 }
 
-/// Writes the input and reads both outputs, until the pipes close, the process exits or `timeout` passes. These run
-/// concurrently so that a full pipe cannot block.
+/// Writes the input, and returns standard output and standard error, once the pipes close, the process exits
+/// or `timeout` passes. All three transfers run concurrently, so that a full pipe cannot block.
 async fn communicate(
     child: &mut Child,
     input: &[u8],
@@ -76,17 +77,18 @@ async fn communicate(
         }
     };
     let mut output = Vec::new();
-    let mut complaint = Vec::new();
+    let mut error_output = Vec::new();
     let transfer = async {
-        let ((), read_output, read_complaint) = tokio::join!(
+        let ((), read_output, read_error_output) = tokio::join!(
             write,
             read_truncated(&mut stdout, max_output, &mut output),
-            read_truncated(&mut stderr, MAX_STDERR_BYTES, &mut complaint)
+            read_truncated(&mut stderr, MAX_STDERR_BYTES, &mut error_output)
         );
-        read_output.and(read_complaint)
+        read_output.and(read_error_output)
     };
     let exit = async {
         if tokio::time::timeout(timeout, child.wait()).await.is_ok() {
+            // A filter may still be writing, but a background process may never close the pipes.
             tokio::time::sleep(OUTPUT_GRACE).await;
         }
     };
@@ -95,10 +97,10 @@ async fn communicate(
         result = transfer => result?,
         () = exit => {}
     }
-    // A background process that wrote to a closed pipe would die of SIGPIPE.
+    // Keep draining the pipes: a background process that wrote to a closed one would die of SIGPIPE.
     tokio::spawn(discard(stdout));
     tokio::spawn(discard(stderr));
-    Ok((output, complaint))
+    Ok((output, error_output))
 }
 
 /// Reads the pipe to the end and appends the first `keep` bytes to `kept`.

@@ -82,13 +82,15 @@ impl Connection {
         }
     }
 
-    /// Like [`Self::call`], but returns the response whatever its status is.
+    /// Sends a request, and returns the response whatever its status is. If the credentials seem to have
+    /// expired, it renews them and tries once more.
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply, RequestError> {
         let mut session = self.credentials.session(&self.transport, None).await?;
         let mut reply = self.transport.send(request, &session).await?;
         if reply.may_reject_credentials(request) {
             let rejection = Rejection { session: &session, reply: &reply };
             let renewed = self.credentials.session(&self.transport, Some(rejection)).await?;
+            // Retry only with different credentials, and never repeat a change that may have been made.
             if !Arc::ptr_eq(&renewed, &session) && !reply.may_follow_change(request) {
                 session = renewed;
                 reply = self.transport.send(request, &session).await?;
@@ -104,9 +106,11 @@ fn wait_before_retry(error: &RequestError, attempts: u32) -> Option<Duration> {
     let requested = error.retry_after().map(|wait| wait.min(throttle::MAX_RETRY_AFTER));
     let is_interrupted = match error.status() {
         Some(StatusCode::TOO_MANY_REQUESTS) => {
+            // A rate limit gets more attempts, with exponential backoff.
             let growing = FIRST_RATE_LIMIT_WAIT * 2_u32.pow(attempts - 1);
             return (attempts < MAX_RATE_LIMITED_ATTEMPTS).then(|| requested.unwrap_or(growing));
         }
+        // A restarting web server causes these statuses, or drops a connection that was established.
         Some(status) => matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE),
         None => {
             matches!(error, RequestError::Http(cause @ HttpError::Unreachable { .. }) if !cause.is_connect_error())

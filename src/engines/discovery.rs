@@ -202,9 +202,9 @@ impl EngineClient {
             search = self.prepare_kubernetes_search(scope.namespace.as_deref(), warnings).await?;
         }
         let mut listings = Vec::new();
-        for objects in kinds {
-            let kind = objects.segment();
-            let found = match objects {
+        for object_kind in kinds {
+            let kind = object_kind.segment();
+            let found = match object_kind {
                 ObjectKind::AirflowDag => self.list_airflow_dags().await?,
                 ObjectKind::AirflowPool => self.list_airflow_pools().await?,
                 ObjectKind::PrefectWorkPool => self.list_prefect_work_pools().await?,
@@ -223,8 +223,8 @@ impl EngineClient {
             let prefix = format!("{}/{kind}", scope.prefix);
             listings.push(EngineListing {
                 prefix,
-                labels: objects.labels(),
-                metric_label: objects.metric_label(),
+                labels: object_kind.labels(),
+                metric_label: object_kind.metric_label(),
                 found,
             });
         }
@@ -250,6 +250,8 @@ impl EngineClient {
         Ok(exclude_shared_metrics(ObjectKind::AirflowPool, index_pools(pools.into_values())))
     }
 
+    /// Lists all work pools. Paging can skip one while the list changes, so their number is checked against a
+    /// count.
     async fn list_prefect_work_pools(&self) -> Result<DiscoveredItems, ListError> {
         #[derive(Serialize)]
         struct NoFilter {}
@@ -308,8 +310,9 @@ impl EngineClient {
     }
 }
 
-/// Refuses a response with GraphQL errors, which come with status 200 and partial data.
+/// Turns a response with GraphQL errors, which come with status 200 and partial data, into an error.
 pub(crate) fn without_graphql_errors(reply: Reply) -> Result<Reply, RequestError> {
+    // Serde would also read a JSON array as this struct, and Prefect's lists are arrays.
     let is_object = reply.body().trim_ascii_start().starts_with(b"{");
     match serde_json::from_slice::<GraphQlResponse<IgnoredAny>>(reply.body()) {
         Ok(response) if is_object && !response.errors.is_empty() => Err(reply.into_refusal()),

@@ -31,6 +31,8 @@ impl PrefectCredentials {
         Self { login: StoredCredentials::new(login, None), csrf_headers: Mutex::default() }
     }
 
+    /// Returns a session with the login and the CSRF token. It requests a new token only if the server has
+    /// just rejected a request for lacking one.
     async fn current(
         &self,
         transport: &Transport,
@@ -41,6 +43,7 @@ impl PrefectCredentials {
             other => (None, other),
         };
         let login = self.login.session(transport, login_rejection).await?;
+        // The login has nothing new to try. Returning the rejected session signals that a retry is pointless.
         if rejection.is_some_and(|rejection| Arc::ptr_eq(rejection.session, &login)) {
             return Ok(login);
         }
@@ -75,6 +78,7 @@ fn asks_for_token(reply: &Reply) -> bool {
     reply.status() == StatusCode::FORBIDDEN && String::from_utf8_lossy(reply.body()).contains("CSRF")
 }
 
+/// Asks the server for a CSRF token, and returns the headers that carry it.
 async fn request_token(transport: &Transport, login: &Session) -> Result<HeaderMap, RequestError> {
     #[derive(Deserialize)]
     struct Issued {

@@ -67,7 +67,7 @@ impl SecretSource {
                 (format!("the variable {name}"), text)
             }
         };
-        // Spaces on the secret's own line may be a part of it.
+        // Remove only trailing blank lines, because spaces on the secret's own line may be part of it.
         let text = match text.split_once(['\r', '\n']) {
             Some((line, rest)) if rest.trim().is_empty() => line,
             Some(_) | None => &text,

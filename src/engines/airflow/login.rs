@@ -41,7 +41,7 @@ pub(super) struct PasswordCredentials {
 #[derive(Debug, Default)]
 struct LoginState {
     session: Option<Arc<Session>>,
-    renewed_on_suspicion: Option<Instant>,
+    last_renewal_without_401: Option<Instant>,
 }
 
 /// The outcome of sending a password.
@@ -55,6 +55,7 @@ impl PasswordCredentials {
         Self { method, user, password, state: Mutex::default(), backoff: LoginBackoff::default() }
     }
 
+    /// Returns the shared session, and logs in if there is none or the server has just rejected it.
     async fn current(
         &self,
         transport: &Transport,
@@ -65,14 +66,16 @@ impl PasswordCredentials {
         let locked = tokio::time::timeout(timeout, self.state.lock()).await;
         let mut state =
             locked.map_err(|_| HttpError::Timeout { address: transport.url().to_owned(), timeout })?;
+        // A rejection of an older session needs no login: another request has renewed it already.
         if let Some(Rejection { session, reply }) = rejection
             && state.session.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, session))
         {
+            // Only a 401 proves that the session has expired, so other rejections renew it at a limited rate.
             if reply.status() != StatusCode::UNAUTHORIZED {
-                if state.renewed_on_suspicion.is_some_and(|at| at.elapsed() < RENEWAL_COOLDOWN) {
+                if state.last_renewal_without_401.is_some_and(|at| at.elapsed() < RENEWAL_COOLDOWN) {
                     return Ok(Arc::clone(session));
                 }
-                state.renewed_on_suspicion = Some(Instant::now());
+                state.last_renewal_without_401 = Some(Instant::now());
             }
             state.session = None;
         }
@@ -84,6 +87,8 @@ impl PasswordCredentials {
         Ok(session)
     }
 
+    /// Exchanges the password for a session. A password that was refused recently is not sent again, because
+    /// repeated failures can lock the account.
     async fn log_in(&self, transport: &Transport) -> Result<Session, RequestError> {
         let password = self.password.read()?;
         let secrets = transport.secrets_with(std::slice::from_ref(&password))?;
@@ -119,6 +124,7 @@ impl Credentials for PasswordCredentials {
     }
 }
 
+/// Logs in to Airflow 3, which exchanges the password for a bearer token.
 async fn request_token(transport: &Transport, user: &str, password: Secret) -> Result<Attempt, RequestError> {
     #[derive(Serialize)]
     struct TokenRequest<'a> {
@@ -146,6 +152,7 @@ pub(super) async fn has_password_form(transport: &Transport) -> Result<bool, Req
         && find_input(&String::from_utf8_lossy(reply.body()), "password").is_some())
 }
 
+/// Logs in to Airflow 2 as a browser does: fetches the form for its CSRF token and cookies, and posts it.
 async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Result<Attempt, RequestError> {
     let page = Request::get(FORM_PATH).accepting("text/html");
     let form = transport.send(&page, &Session::default()).await?.into_success()?;
@@ -154,16 +161,16 @@ async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Res
     let fields =
         [("csrf_token", csrf_token.unwrap_or_default()), ("username", user), ("password", password.expose())];
     let body = fields.map(|(name, value)| format!("{name}={}", percent_encode_value(value))).join("&");
-    let mut visitor = cookie_session(&[&form])?;
-    visitor.secrets.push(password);
+    let mut anonymous_session = cookie_session(&[&form])?;
+    anonymous_session.secrets.push(password);
     // Over HTTPS, the protection against CSRF also requires a referrer on the same host.
     if let Ok(referrer) = format!("{}{FORM_PATH}", transport.url()).parse() {
-        visitor.headers.append(header::REFERER, referrer);
+        anonymous_session.headers.append(header::REFERER, referrer);
     }
     let request = Request::new(Method::POST, FORM_PATH)
         .accepting("text/html")
         .with_body("application/x-www-form-urlencoded", body);
-    let reply = transport.send(&request, &visitor).await?;
+    let reply = transport.send(&request, &anonymous_session).await?;
     // Airflow redirects to its home page after a login, and otherwise to the form.
     match reply.location() {
         Some(location) if !location.ends_with(FORM_PATH) => {
@@ -184,7 +191,7 @@ fn cookie_session(replies: &[&Reply]) -> Result<Session, RequestError> {
     let cookies = std::collections::BTreeMap::from_iter(pairs);
     let line = Vec::from_iter(cookies.iter().map(|(name, value)| format!("{name}={value}"))).join("; ");
     let mut session = Session::default();
-    session.add_header(&header::COOKIE, "", &Secret::from_network(line))?;
+    session.add_plain_header(&header::COOKIE, &Secret::from_network(line))?;
     Ok(session)
 }
 

@@ -61,7 +61,7 @@ impl Reader for AirflowReader {
     }
 
     fn read_open_runs(&self, now: UnixMillis) -> Read<'_, Option<RunsByPipeline>> {
-        // Paging notices runs that leave the list, unless as many join it. A fixed end keeps new scheduled runs out.
+        // Fix the end of the range: new runs that join the list would hide from paging that others have left.
         let until = format!("{}_lte={}", self.sort_field(), query_time(now));
         Box::pin(self.list_runs_of_all(format!("{OPEN_STATES}&{until}")).map_ok(Some))
     }
@@ -146,14 +146,15 @@ impl AirflowReader {
         format!("{}/dags/~/dagRuns/~/taskInstances", self.base())
     }
 
+    /// Lists the DAGs and the import errors. A failure to read the errors does not fail the listing.
     async fn list_dags(&self, now: UnixMillis) -> Result<Listing, RequestError> {
-        let list = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
-        let dags = self.api.list(list, |dag: &ListedDag| dag.dag_id.clone()).await?;
-        let errors = format!("{}/importErrors?order_by=import_error_id", self.base());
+        let dags_path = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
+        let dags = self.api.list(dags_path, |dag: &ListedDag| dag.dag_id.clone()).await?;
+        let errors_path = format!("{}/importErrors?order_by=import_error_id", self.base());
         let errors = self
             .api
             .with_timeout(SIDE_QUERY_TIMEOUT)
-            .list(&errors, |error: &ImportError| error.import_error_id)
+            .list(&errors_path, |error: &ImportError| error.import_error_id)
             .await;
         Ok(to_listing(dags.into_values().collect(), errors.map(|errors| errors.into_values().collect()), now))
     }
@@ -236,6 +237,7 @@ pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Definition, Pip
         import_errors: Vec<ImportError>,
     }
 
+    // These two results are unused: the fuzzer only has to run the parsers.
     drop(serde_json::from_slice(json).map(Health::into_components));
     drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
     let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();

@@ -31,16 +31,18 @@ struct Refusal {
 }
 
 impl LoginBackoff {
-    /// Returns the engine's earlier response if these secrets must not be sent now. Once the delay has passed, it
-    /// admits one caller.
+    /// Returns the earlier refusal's status and text if these secrets must not be sent now, or `None` if they
+    /// may.
     pub fn held_back(&self, secrets: &[Secret]) -> Option<(StatusCode, String)> {
         let mut latest = self.lock();
+        // Changed secrets are tried at once.
         latest.take_if(|refusal| refusal.secrets != secrets);
         let refusal = latest.as_mut()?;
         if Instant::now() < refusal.retry_at {
             let excerpt = format!("{} (not tried again yet, to avoid locking the account)", refusal.excerpt);
             return Some((refusal.status, excerpt));
         }
+        // Admit this caller, and start the next delay now, so that concurrent callers are still held back.
         refusal.delay = (refusal.delay * GROWTH).min(MAX_DELAY);
         refusal.retry_at = Instant::now() + refusal.delay;
         None

@@ -94,7 +94,7 @@ impl StoredCredentials {
                 let token = source.read()?;
                 let mut session = Session::bearer(&token)?;
                 if let Some(name) = &self.token_header {
-                    session.add_header(name, "", &token)?;
+                    session.add_plain_header(name, &token)?;
                 }
                 Ok(session)
             }
@@ -102,6 +102,8 @@ impl StoredCredentials {
         }
     }
 
+    /// Reads the stored secret, and returns a session with it. Fails without a request if the password was
+    /// refused recently.
     fn current(
         &self,
         transport: &Transport,
@@ -109,11 +111,13 @@ impl StoredCredentials {
     ) -> Result<Arc<Session>, RequestError> {
         let fresh = self.read()?;
         let secrets = transport.secrets_with(&fresh.secrets)?;
+        // The secrets have not changed. Returning the rejected session signals that a retry is pointless.
         if let Some(Rejection { session, reply }) = rejection
             && reply.secrets == secrets
         {
             return Ok(Arc::clone(session));
         }
+        // Only passwords back off, because only they can lock an account.
         if let Login::Password { user, .. } = &self.login
             && let Some((status, excerpt)) = self.backoff.held_back(&secrets)
         {

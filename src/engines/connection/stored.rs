@@ -83,6 +83,8 @@ impl HeaderFile {
 }
 
 impl<T: Clone> LastRead<T> {
+    /// Reads the value again if `path` is a regular file. Returns the last value if it is not, or if the read
+    /// fails.
     fn refresh<E>(&self, path: Option<&Path>, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // A pipe, such as the shell's `<(command)`, can be read only once.
@@ -99,12 +101,14 @@ impl<T: Clone> LastRead<T> {
     }
 }
 
+/// Reads a file with one `Name: value` on each line. Blank lines and `#` comments are skipped.
 fn parse_header_file(path: &Path) -> Result<Vec<(HeaderName, Secret)>, RequestError> {
     let unreadable =
         |source| SecretError::File(SecretFileError::Unreadable { path: path.to_owned(), source });
     let invalid = |problem: String| RequestError::Credentials(format!("{}: {problem}", path.display()));
     let mut file = open_secret(path).map_err(SecretError::File)?.take(MAX_HEADER_FILE_BYTES + 1);
     let text = text_file::read_from(&mut file);
+    // The reader allows one byte more than the maximum, so using it up means that the file is too long.
     if file.limit() == 0 {
         return Err(invalid("the file is longer than 64 KiB".to_owned()));
     }

@@ -78,7 +78,7 @@ impl Endpoint {
         let mut session = Session::default();
         if let Some(file) = &self.header_file {
             for (name, value) in file.read()? {
-                session.add_header(&name, "", &value)?;
+                session.add_plain_header(&name, &value)?;
             }
         }
         Ok(session)
@@ -112,13 +112,15 @@ impl Transport {
         Ok([&self.endpoint.extra_headers()?.secrets, own].concat())
     }
 
+    /// Sends one request with the session's credentials and the extra headers, within the rate limits.
     pub(crate) async fn send(&self, request: &Request, session: &Session) -> Result<Reply, RequestError> {
         let address = format!("{}{}", self.url(), request.path);
         // Errors show no query, which is long and never the cause.
-        let shown = address.split('?').next().unwrap_or_default().to_owned();
+        let shown_address = address.split('?').next().unwrap_or_default().to_owned();
+        // During a `Retry-After`, fail without sending. The caller decides whether to wait.
         if let Some(remaining) = self.throttle.remaining_pause() {
             return Err(RequestError::Refused {
-                address: shown,
+                address: shown_address,
                 status: StatusCode::TOO_MANY_REQUESTS,
                 excerpt: "the wait that it asked for is not over".to_owned(),
                 retry_after: Some(remaining),
@@ -137,13 +139,13 @@ impl Transport {
         }
         let client = session.client.as_ref().unwrap_or(&self.endpoint.client);
         let sent = client.exchange(request.method.clone(), &address, headers, body, self.limits).await;
-        let (response, headers) = sent.map_err(|error| error.with_address(&shown))?;
+        let (response, headers) = sent.map_err(|error| error.with_address(&shown_address))?;
         if response.status == StatusCode::TOO_MANY_REQUESTS
             && let Some(wait) = response.retry_after
         {
             self.throttle.pause_for(wait);
         }
-        Ok(Reply { address: shown, response, headers, secrets })
+        Ok(Reply { address: shown_address, response, headers, secrets })
     }
 }
 
@@ -194,6 +196,16 @@ impl Session {
         Ok(session)
     }
 
+    /// Adds a header whose whole value is a secret.
+    pub(crate) fn add_plain_header(
+        &mut self,
+        name: &HeaderName,
+        secret: &Secret,
+    ) -> Result<(), RequestError> {
+        self.add_header(name, "", secret)
+    }
+
+    /// Adds a header with the value `prefix` and `secret`, and marks the secret for redaction from errors.
     pub(crate) fn add_header(
         &mut self,
         name: &HeaderName,
@@ -224,7 +236,8 @@ impl Reply {
         self.headers.get(header::LOCATION)?.to_str().ok()?.split('?').next()
     }
 
-    /// Returns whether the API refused the credentials, or something else answered in its place, such as a sign-on proxy.
+    /// Returns whether the API refused the credentials, or a sign-on proxy may have answered in its place,
+    /// with a redirect or a web page.
     pub(super) fn may_reject_credentials(&self, request: &Request) -> bool {
         let status = self.status();
         // After a server error, the request may have been executed.
@@ -244,7 +257,7 @@ impl Reply {
         serde_json::from_slice::<IgnoredAny>(self.body()).is_ok()
     }
 
-    /// Describes the response in one short line.
+    /// Describes the response in one short line without secrets. Of a web page, it quotes only the title.
     pub(crate) fn excerpt(&self) -> String {
         let text = String::from_utf8_lossy(self.body());
         let title = text.split_once("<title>").and_then(|(_, rest)| rest.split_once("</title>"));

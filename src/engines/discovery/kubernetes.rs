@@ -105,6 +105,8 @@ struct TriggerMetadata {
 }
 
 impl EngineClient {
+    /// Checks that `namespace` exists, and finds the workloads that an autoscaler controls. Autoscalers that
+    /// cannot be listed only add to `warnings`.
     pub(super) async fn prepare_kubernetes_search(
         &self,
         namespace: Option<&str>,
@@ -114,10 +116,11 @@ impl EngineClient {
         if let Some(name) = namespace {
             search.within = format!("/namespaces/{}", percent_encode_value(name));
             // A list in a missing namespace is empty and successful, which would remove all of its targets.
-            let namespace = Request::get(format!("/api/v1{}", search.within));
-            if let Err(error) = self.connection.read::<IgnoredAny>(&namespace).await {
+            let request = Request::get(format!("/api/v1{}", search.within));
+            if let Err(error) = self.connection.read::<IgnoredAny>(&request).await {
                 match error.status() {
                     Some(StatusCode::NOT_FOUND) => return Err(ListError::UnknownNamespace(name.to_owned())),
+                    // An account may be allowed to list workloads, but not to read their namespace.
                     Some(StatusCode::FORBIDDEN) => {}
                     _ => return Err(error.into()),
                 }
@@ -130,6 +133,7 @@ impl EngineClient {
             let listed = self.read_kubernetes_pages(&path, |autoscaler| search.add_autoscaler(&autoscaler));
             let Err(error) = listed.await else { continue };
             let problem = match error.status() {
+                // The cluster lacks this API, as it does without KEDA.
                 Some(StatusCode::NOT_FOUND) => continue,
                 Some(StatusCode::FORBIDDEN) => format!("this account may not list {plural}"),
                 Some(status) if status.is_server_error() => format!("cannot list {plural}: {status}"),
@@ -140,6 +144,7 @@ impl EngineClient {
         Ok(search)
     }
 
+    /// Lists the workloads of one kind by namespace and name, and marks those that something else scales.
     pub(super) async fn list_kubernetes_workloads(
         &self,
         kind: &str,
@@ -162,6 +167,7 @@ impl EngineClient {
             if let Some(note) = search.autoscaled.get(&[kind, namespace, name].map(str::to_owned)) {
                 *state = DiscoveredState::Contested(note);
             } else if search.within.is_empty() && is_system_namespace(namespace) {
+                // A system namespace is searched only if it was asked for by name.
                 *state = DiscoveredState::Unfit(IN_SYSTEM_NAMESPACE);
             }
         }
@@ -188,7 +194,8 @@ impl EngineClient {
 }
 
 impl KubernetesSearch {
-    /// Adds a `HorizontalPodAutoscaler` or a `ScaledObject`. The latter must be added last.
+    /// Records the workload that a `HorizontalPodAutoscaler` (HPA) or a KEDA `ScaledObject` scales. KEDA
+    /// creates an HPA for each of its objects, so those must be added last, to correct that entry.
     fn add_autoscaler(&mut self, Object { metadata, spec }: &Object<AutoscalerSpec>) {
         let ScaleTarget { kind, name } = &spec.scale_target_ref;
         let workload =
@@ -199,10 +206,12 @@ impl KubernetesSearch {
         };
         let triggers = spec.triggers.as_ref();
         let owner_kind = metadata.owners.first().and_then(|owner| owner.kind.as_deref());
+        // An HPA that is not KEDA's is a conflict whatever else scales the workload.
         if self.autoscaled.get(&workload) == Some(&SCALED_BY_HPA) {
             return;
         }
-        // KEDA uses the largest size among the triggers, so one other trigger is enough for a conflict.
+        // KEDA is no conflict if it only follows the agent. It uses the largest size among its triggers, so
+        // all of them must read the agent.
         if triggers.is_some_and(|triggers| triggers.iter().all(reads_agent)) {
             self.autoscaled.remove(&workload);
         } else if triggers.is_some() || owner_kind == Some("ScaledObject") {

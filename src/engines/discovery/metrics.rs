@@ -124,7 +124,7 @@ impl MetricsPoller {
             EngineKind::Dagster => self.read_dagster(api, selectors, now, &mut poll).await,
             EngineKind::Airflow | EngineKind::Kubernetes => Ok(()),
         };
-        // Each further query would wait for its own timeout.
+        // The server does not respond, so the whole poll is given up: each further query would time out too.
         if let Err(error) = read {
             self.polled.clear();
             poll = Poll::default();
@@ -138,6 +138,7 @@ impl MetricsPoller {
         self.delivered.append(&mut self.polled);
     }
 
+    /// Returns the time up to which the failed runs under this key of `delivered` have been reported.
     fn counted_until(&self, key: &str) -> UnixMillis {
         self.delivered.get(key).copied().unwrap_or(self.started_at)
     }

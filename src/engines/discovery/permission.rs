@@ -46,7 +46,8 @@ impl fmt::Display for Permission {
 }
 
 impl EngineClient {
-    /// `namespace` limits the question about workloads.
+    /// Asks the engine whether the login may change this kind of object. `namespace` applies only to
+    /// Kubernetes.
     pub async fn check_permission(&self, objects: ObjectKind, namespace: Option<&str>) -> Permission {
         let answer = match objects {
             ObjectKind::AirflowDag => self.probe("/api/v2/dags", "is_paused").await,
@@ -57,6 +58,7 @@ impl EngineClient {
                 self.ask_kubernetes(objects, namespace).await
             }
         };
+        // These engines can grant access to single objects, which the check does not cover.
         let has_single_grants =
             objects == ObjectKind::AirflowDag || self.engine == super::EngineKind::Kubernetes;
         match answer {
@@ -67,6 +69,7 @@ impl EngineClient {
         }
     }
 
+    /// Sends an invalid change for an object that does not exist, and returns whether it was authorized.
     /// Airflow and Prefect check the permission before they look at the name or the body.
     async fn probe(&self, collection: &str, field: &str) -> Result<bool, ListError> {
         let request = Request::new(Method::PATCH, format!("{collection}/{PROBED_NAME}"))
@@ -74,6 +77,7 @@ impl EngineClient {
         let reply = self.connection.send(&request).await?;
         match reply.status() {
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED | StatusCode::METHOD_NOT_ALLOWED => Ok(false),
+            // The request got past authorization. A body that is not JSON may come from a proxy instead.
             StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY
                 if reply.is_json() =>
             {

@@ -56,7 +56,8 @@ struct PluginCredentials {
 }
 
 impl ClusterCredentials {
-    /// Reads the files that the kubeconfig names. Runs no plugin.
+    /// Reads the files that the kubeconfig names, and refuses to send credentials unencrypted. Runs no
+    /// plugin.
     pub(super) fn open(access: ClusterAccess) -> Result<Self, KubeconfigError> {
         let credentials = Self { access, login: Mutex::default() };
         let session = credentials.connect(PluginCredentials::default())?;
@@ -73,12 +74,15 @@ impl ClusterCredentials {
         &self,
         rejected: Option<&Arc<Session>>,
     ) -> Result<Arc<Session>, KubeconfigError> {
+        // Even a failure or a rejected session is cached briefly, so that a plugin is not run for every
+        // request.
         let cooldown = if self.access.plugin.is_some() { PLUGIN_COOLDOWN } else { Duration::ZERO };
-        let is_usable = |used: &Arc<Session>| !rejected.is_some_and(|rejected| Arc::ptr_eq(rejected, used));
+        let is_not_rejected =
+            |used: &Arc<Session>| !rejected.is_some_and(|rejected| Arc::ptr_eq(rejected, used));
         let mut latest = self.login.lock().await;
         if let Some(Login { result, at, lifetime }) = &*latest {
             let max_age =
-                if result.as_ref().is_ok_and(is_usable) { cooldown.max(*lifetime) } else { cooldown };
+                if result.as_ref().is_ok_and(is_not_rejected) { cooldown.max(*lifetime) } else { cooldown };
             if at.elapsed() < max_age {
                 return result.clone();
             }
@@ -92,9 +96,10 @@ impl ClusterCredentials {
             None => (Ok(PluginCredentials::default()), FILE_LIFETIME),
         };
         let result = issued.and_then(|issued| self.connect(issued)).map(Arc::new);
+        // If the renewal fails, fall back on the previous credentials, and try again later.
         if let Err(KubeconfigError(error)) = &result
             && let Some(Login { result: Ok(used), at, lifetime }) = &mut *latest
-            && is_usable(used)
+            && is_not_rejected(used)
         {
             // Credentials are renewed early, so the old ones are used until the server rejects them.
             tracing::warn!(target: LOG_TARGET, error, "cannot renew the Kubernetes credentials; using the previous ones");

@@ -141,6 +141,7 @@ impl ClusterAccess {
         } else if let Some(host) = variable("KUBERNETES_SERVICE_HOST")
             && context.is_none()
         {
+            // A named context exists only in a kubeconfig, so it rules out the pod's service account.
             let port = variable("KUBERNETES_SERVICE_PORT");
             return Ok(Self::in_cluster(&host, port.as_deref().unwrap_or("443")));
         } else {
@@ -156,6 +157,7 @@ impl ClusterAccess {
 
     fn in_cluster(host: &str, port: &str) -> Self {
         let file = |name| Some(Credential::File(Path::new(SERVICE_ACCOUNT_DIR).join(name)));
+        // An IPv6 address needs brackets in a URL.
         let server = if host.contains(':') {
             format!("https://[{host}]:{port}")
         } else {
@@ -174,18 +176,21 @@ impl ClusterAccess {
         Self::from_parsed(&files, context, check_private_file)
     }
 
-    /// Calls `check_private` with the user's file if that file contains a secret.
+    /// Resolves a context, or the current one, to its cluster and its user's credentials. Calls
+    /// `check_private` with the user's file if that file contains a secret.
     fn from_parsed(
         files: &[(&Path, Kubeconfig)],
         context: Option<&str>,
         check_private: fn(&Path) -> Result<(), KubeconfigError>,
     ) -> Result<Self, KubeconfigError> {
-        let names = files.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ");
+        let file_names =
+            files.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ");
         let find = |kind: &str, list: fn(&Kubeconfig) -> &Option<Vec<Value>>, name: &str| {
             let mut known = Vec::new();
             for (file, config) in files {
                 for entry in list(config).iter().flatten() {
                     if entry["name"] == name {
+                        // A setting that is indented too little would otherwise be ignored silently.
                         if let Some(key) = known_keys().find(|key| entry.get(key).is_some()) {
                             let problem =
                                 format!("`{key}` is outside the {kind} {name:?}; indent it under `{kind}:`");
@@ -196,11 +201,11 @@ impl ClusterAccess {
                     known.extend(entry["name"].as_str());
                 }
             }
-            Err(KubeconfigError::in_file(&names, format!("there is no {kind} {name:?}, only {known:?}")))
+            Err(KubeconfigError::in_file(&file_names, format!("there is no {kind} {name:?}, only {known:?}")))
         };
         let mut current = files.iter().filter_map(|(_, config)| config.current_context.as_deref());
         let Some(context_name) = context.or(current.find(|name| !name.is_empty())) else {
-            return Err(KubeconfigError::in_file(&names, "there is no current context; name one"));
+            return Err(KubeconfigError::in_file(&file_names, "there is no current context; name one"));
         };
         let context = find("context", |config| &config.contexts, context_name)?;
         let cluster =
@@ -224,6 +229,7 @@ impl ClusterAccess {
         Ok(Self {
             server: server.trim_end_matches('/').to_owned(),
             origin: KubeconfigOrigin {
+                // One file selects the same cluster again only if it defines all three parts.
                 file: (cluster.file == context.file && user.file == context.file)
                     .then(|| context.file.to_owned()),
                 context: Some(context_name.to_owned()),
@@ -255,7 +261,9 @@ fn check_private_file(path: &Path) -> Result<(), KubeconfigError> {
     open_secret(path).map(drop).map_err(KubeconfigError::from_cause)
 }
 
+/// Parses a kubeconfig, which may have empty YAML documents beside its one real document.
 fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, KubeconfigError> {
+    // The parser's own message is left out, because it could quote a secret.
     let invalid = |place: &dyn Display| {
         KubeconfigError::in_file(place, "not a valid kubeconfig; check it with `kubectl config view`")
     };
@@ -293,6 +301,8 @@ impl<'a> Entry<'a> {
         self.text(key).map(|path| self.resolve(path))
     }
 
+    /// Refuses every unknown or unsupported key of a cluster or user, because ignoring one could change the
+    /// identity or weaken the connection. An unsupported key with an empty value is harmless.
     fn check_support(&self, kind: &str) -> Result<(), KubeconfigError> {
         if !self.settings.is_object() && !self.settings.is_null() {
             return Err(self.error(&format!("`{kind}:` must be followed by keys and their values")));
@@ -306,7 +316,7 @@ impl<'a> Entry<'a> {
                     format!("`{key}` must be text; put it in quotes")
                 }
                 None if SUPPORTED_KEYS.contains(&key.as_str()) => continue,
-                // If a space is missing after a colon, the key includes its secret value.
+                // Do not quote this key: if a space is missing after a colon, it includes the secret value.
                 None if value.is_null() => {
                     format!("the {kind} has an unknown key without a value; put a space after each colon")
                 }
@@ -330,6 +340,7 @@ impl<'a> Entry<'a> {
         Ok(Some(Credential::Inline(Secret::from_network(pem))))
     }
 
+    /// Reads the user's `exec` settings, if any, into the command that prints its credentials.
     fn plugin(&self, cluster: &Self) -> Result<Option<ExecPlugin>, KubeconfigError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -360,11 +371,12 @@ impl<'a> Entry<'a> {
         if exec.provide_cluster_info == Some(true) {
             let authority = cluster.pem("certificate-authority")?.map(|pem| pem.read_public()).transpose()?;
             let mut extensions = cluster.settings["extensions"].as_array().into_iter().flatten();
-            let own = extensions.find(|entry| entry["name"] == "client.authentication.k8s.io/exec");
+            let plugin_extension =
+                extensions.find(|entry| entry["name"] == "client.authentication.k8s.io/exec");
             request["spec"]["cluster"] = json!({
                 "server": cluster.text("server"),
                 "certificate-authority-data": authority.map(|pem| STANDARD.encode(pem)),
-                "config": own.map(|entry| &entry["extension"]),
+                "config": plugin_extension.map(|entry| &entry["extension"]),
             });
         }
         let variables = exec.env.into_iter().flatten().map(|variable| (variable.name, variable.value));

@@ -69,6 +69,8 @@ impl FromStr for KubernetesResource {
         if let Some(part) = [kind, namespace, name].into_iter().find(|part| !is_dns_name(part)) {
             return Err(ResourceNameError::Part { part: part.to_owned(), text: text.to_owned() });
         }
+        // The kind is a known short name, PLURAL.VERSION.GROUP, or PLURAL.v1 for the core API, which has no
+        // group.
         let known = KNOWN_KINDS.iter().find(|(short, ..)| *short == kind.strip_suffix('s').unwrap_or(kind));
         let (api, plural) = match (known, &kind.splitn(3, '.').collect::<Vec<_>>()[..]) {
             (Some((short, api, _)), _) => (format!("apis/{api}"), format!("{short}s")),

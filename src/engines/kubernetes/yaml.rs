@@ -37,7 +37,8 @@ impl YamlNode {
     }
 }
 
-/// A merge of something other than mappings stays as an unknown key.
+/// Sets a key of `mapping`, or merges other mappings into it if the key is `<<`. A merge of anything else
+/// stays as an unknown key.
 fn set(mapping: &mut Map<String, Value>, key: String, value: Value) {
     match (key.as_str(), value) {
         ("<<", Value::Object(merged)) => mapping.extend(merged),

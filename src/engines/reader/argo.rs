@@ -114,7 +114,8 @@ impl Reader for ArgoReader {
         _: Option<UnixMillis>,
         _: UnixMillis,
     ) -> Read<'a, History> {
-        // A watcher would page for every healthy CronWorkflow until it has seen the next run.
+        // A scan reports a deleted last run as unknown. A watcher does not, or it would page for every
+        // healthy CronWorkflow until it has seen the next run.
         if self.purpose == Purpose::Scan
             && cron.listed_runs.as_ref().is_some_and(|listed| listed.lacks_last_outcome)
         {
@@ -159,6 +160,7 @@ pub(super) fn to_definitions(
     crons.iter().map(translate).collect()
 }
 
+/// Translates a CronWorkflow and its Workflows into a pipeline with its runs.
 fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) -> Definition {
     let Object { metadata, spec, status } = cron;
     let Time(last_scheduled) = status.last_scheduled_time.unwrap_or(metadata.creation_timestamp);
@@ -166,33 +168,37 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         spec.schedules.iter().chain([&spec.schedule]).map(String::as_str).filter(|text| !text.is_empty()),
     );
     let parse = |schedule: &&str| to_timetable(schedule, spec.timezone.as_deref(), last_scheduled);
+    // The due times are known only if every schedule can be parsed.
     let timetables: Option<Vec<Timetable>> = schedules.iter().map(parse).collect();
     let timetables = timetables.filter(|timetables| !timetables.is_empty());
     let has_only_failed =
         timetables.as_ref().is_some_and(|timetables| has_only_failed(cron, workflows, timetables));
     let listed = list_runs(cron, workflows, timetables.as_deref().unwrap_or_default(), has_only_failed, now);
-    let error = |kind: &str| {
+    let find_error = |kind: &str| {
         let condition =
             status.conditions.iter().find(|condition| condition.kind == kind && condition.status == "True");
         condition.map(|condition| bounded_text(&condition.message))
     };
-    let load_error = error("SpecError").map(|error| LoadError { file: bounded_text(&metadata.name), error });
+    let load_error =
+        find_error("SpecError").map(|error| LoadError { file: bounded_text(&metadata.name), error });
     let first_unstarted =
         timetables.as_ref().and_then(|timetables| first_due_after(timetables, last_scheduled));
-    let since = first_unstarted.filter(|due| *due <= now).unwrap_or(last_scheduled);
-    let condition = if spec.when.is_empty() { "" } else { " with a condition" };
+    let failing_since = first_unstarted.filter(|due| *due <= now).unwrap_or(last_scheduled);
+    let when_note = if spec.when.is_empty() { "" } else { " with a condition" };
     let is_stopped = status.phase == "Stopped";
     Definition {
         is_paused: spec.suspend || is_stopped,
-        schedule: Some(describe_schedule(&(schedules.join(" and ") + condition), spec.timezone.as_deref())),
+        schedule: Some(describe_schedule(&(schedules.join(" and ") + when_note), spec.timezone.as_deref())),
         // If Workflows are deleted at once, the controller sees and counts none of them.
         retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
         } else {
             Retention::Brief { successes: status.succeeded }
         },
-        trigger_failure: error("SubmissionError").map(|error| TriggerFailure { since, error }),
+        trigger_failure: find_error("SubmissionError")
+            .map(|error| TriggerFailure { since: failing_since, error }),
         max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
+        // Argo has stopped it, not a person, so it pages if its last run failed.
         failure_limit: is_stopped.then_some(NonZeroU16::MIN),
         due_times: match timetables {
             Some(timetables) if spec.when.is_empty() => DueTimes::SinceLastSuccess {
@@ -200,6 +206,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
                 timetables,
             },
             None if load_error.is_none() => DueTimes::Unreadable,
+            // A `when` condition skips due times without a trace, and a load error is reported already.
             Some(_) | None => DueTimes::Unknown,
         },
         load_error,
@@ -207,6 +214,8 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     }
 }
 
+/// Translates a CronWorkflow's Workflows into runs, and accounts for those that Argo has deleted.
+/// `has_only_failed` means that every run since its creation has failed.
 fn list_runs(
     cron: &CronWorkflow,
     workflows: &[&Workflow],
@@ -232,29 +241,34 @@ fn list_runs(
         listed.runs.insert(run);
         listed.causes.extend(to_cause(workflow));
     }
-    let Some(Time(last)) = status.last_scheduled_time else { return listed };
+    let Some(Time(last_scheduled)) = status.last_scheduled_time else { return listed };
     let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
-    let is_last_deleted = due_times.iter().all(|due| *due < last);
+    let is_last_deleted = due_times.iter().all(|due| *due < last_scheduled);
     let oldest_success = find_start_of_kept_successes(cron, &listed.runs, now);
+    // In these two cases a success would still be visible, so a last run that is gone has failed.
     if has_only_failed || oldest_success.is_some() {
-        if is_last_deleted && oldest_success < Some(last) {
-            listed.add_deleted_failure(last);
+        if is_last_deleted && oldest_success < Some(last_scheduled) {
+            listed.add_deleted_failure(last_scheduled);
         }
     } else {
-        // A failure can be kept for longer than a success that followed it.
+        // Any deleted run may have succeeded, so drop each failure that is followed by a due time without a
+        // record.
         let is_followed_by_gap = |run: &Run| {
             due_times_after(timetables, run.due)
-                .take_while(|due| *due <= last)
+                .take_while(|due| *due <= last_scheduled)
                 .any(|due| !due_times.contains(&due))
         };
         listed.runs.retain(|run| run.failed_at().is_none() || !is_followed_by_gap(run));
+        // If the controller has counted only successes, the deleted run is taken as one too.
         listed.lacks_last_outcome = is_last_deleted && (status.failed > 0 || status.succeeded == 0);
     }
     listed
 }
 
-/// Returns the due time after which no run that is gone has succeeded. The history limit deletes the oldest successes first.
+/// Returns the due time of the oldest success from which on Argo has kept every success, if there is one. The
+/// history limit deletes the oldest successes first.
 fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
+    // No failure was ever counted, so a missing run must not be taken for one.
     if cron.status.succeeded > 0 && cron.status.failed == 0 {
         return None;
     }
@@ -275,11 +289,13 @@ fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[T
     let open = workflows.iter().filter(|workflow| workflow.status.finished_at.is_none()).count();
     let counted = status.failed.saturating_add(open);
     let mut due_times = due_times_after(timetables, metadata.creation_timestamp.0);
+    // True if no more times were due than were counted. Very many failures are accepted without that search.
     counted >= MAX_COUNTED_FAILURES
         || due_times.nth(counted).is_none_or(|due| Some(Time(due)) > status.last_scheduled_time)
 }
 
-/// Returns the time up to which a due time without a record may have had a success.
+/// Returns the time after which a due time without a record counts as missed. Before it, a deleted run may
+/// have succeeded.
 fn find_start_of_debt(
     cron: &CronWorkflow,
     runs: &Runs,
@@ -288,6 +304,7 @@ fn find_start_of_debt(
 ) -> UnixMillis {
     match find_start_of_kept_successes(cron, runs, now) {
         Some(oldest_success) => oldest_success,
+        // No run has ever succeeded, so every due time counts.
         None if has_only_failed => UnixMillis::ZERO,
         None => cron.status.last_scheduled_time.map(|time| time.0).unwrap_or_default(),
     }
@@ -304,7 +321,7 @@ fn to_run(workflow: &Workflow, cron: &str) -> Run {
         "Failed" | "Error" => RunState::Failed { ended },
         _ => RunState::Open,
     };
-    // A manual Workflow has the annotation too, but is not named after it.
+    // A manual Workflow has this annotation too, but only a scheduled one has the time in its name.
     let scheduled = metadata.annotations.get("workflows.argoproj.io/scheduled-time");
     let scheduled =
         scheduled.and_then(|text| Time::deserialize(Value::from(text.as_str())).ok()).map(|time| time.0);

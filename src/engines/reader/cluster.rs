@@ -121,6 +121,7 @@ impl Cluster {
         .await
     }
 
+    /// Reads all pages of a list, and starts over once if the list expires in between.
     async fn read_all<T: DeserializeOwned>(&self, list: &str) -> Result<Vec<T>, RequestError> {
         match self.read_pages(list).await {
             Err(RequestError::ListChanged) => self.read_pages(list).await,
@@ -163,7 +164,8 @@ impl Cluster {
         Err(RequestError::TooManyPages(MAX_PAGES))
     }
 
-    /// Returns the newest warning about a pipeline or its run. A quota's refusal shows nowhere else.
+    /// Returns the newest warning event about a pipeline or its run. Only events show that a quota refused
+    /// it.
     pub(super) async fn find_warning(
         &self,
         pipeline: &Definition,
@@ -209,11 +211,11 @@ pub(super) fn split_id(pipeline: &Definition) -> (&str, &str) {
 }
 
 impl Metadata {
-    /// Returns the fields that every kind of pipeline has.
+    /// Returns a definition with the fields that CronJobs and CronWorkflows have in common.
     pub(super) fn to_definition(&self, listed: ListedRuns) -> Definition {
         let id = format!("{}/{}", self.namespace, self.name);
         let settings = self.annotations.iter().filter(|(key, _)| key.starts_with("quorate/"));
-        // A later tag takes precedence.
+        // Annotations come after labels, because a later tag takes precedence.
         let tags = bounded_labels(self.labels.iter().chain(settings).map(|(key, value)| to_tag(key, value)));
         let is_failing = listed
             .runs
@@ -225,7 +227,8 @@ impl Metadata {
             labels: Labels { name: bounded_text(&id), owners: vec![bounded_text(&self.namespace)], tags },
             id,
             created: Some(self.creation_timestamp.0),
-            // A deploy looks like a resume, so it must not excuse a pipeline that is seen to fail.
+            // A change excuses earlier missed runs, since it may be a resume. It may also be a deploy, so it
+            // must not excuse a pipeline that is seen to fail.
             changed: (!is_failing).then(|| self.spec_changed()),
             listed_runs: Some(listed),
             ..Definition::default()
@@ -244,7 +247,8 @@ pub(super) fn describe_schedule(schedule: &str, zone: Option<&str>) -> String {
     bounded_text(&zone.map_or_else(|| schedule.to_owned(), |zone| format!("{schedule} in {zone}")))
 }
 
-/// Parses a schedule of Kubernetes or Argo. An interval counts from `anchor`, the last time that it was due.
+/// Parses a schedule of Kubernetes or Argo: a cron expression or `@every DURATION`, with an optional time
+/// zone prefix. An interval counts from `anchor`, the last time that it was due.
 pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMillis) -> Option<Timetable> {
     let schedule = schedule.trim();
     let prefixed =
@@ -257,7 +261,7 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
         return Timetable::cron(expression, zone, RepeatedHour::RunsTwice);
     };
     let seconds = interval.trim().parse::<jiff::SignedDuration>().ok()?.as_secs().max(1).cast_unsigned();
-    // The first of these times is less than one interval after 1970, so that earlier runs fit too.
+    // Move the anchor back by whole intervals to 1970, so that earlier runs fit the timetable too.
     let anchor = UnixMillis::new(anchor.as_millis() % seconds.checked_mul(1_000)?);
     Some(Timetable::Interval { anchor, every: Millis::from_secs(seconds) })
 }

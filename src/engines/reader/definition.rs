@@ -120,18 +120,21 @@ impl ListedRuns {
 }
 
 impl Definition {
-    /// Copies what the list says into the records. Their runs must have been read after the list. `planned` is from the
-    /// latest [`History`](super::History).
+    /// Completes `records` from this listing: its settings, the next due time, and placeholder runs for
+    /// missed times and for a failing trigger. The runs in `records` must have been read after the listing.
+    /// `planned` is from the latest [`History`](super::History).
     pub fn describe(&self, records: &mut Pipeline, planned: Option<UnixMillis>, now: UnixMillis) {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
         records.has_load_error = self.load_error.is_some();
-        // A deploy can delete an object and create it again. That must not end the debt that a watcher has seen.
+        // Keep the first creation time where missed runs are inferred: a deploy can recreate the object, and
+        // that must not excuse the runs that it has missed.
         records.created = if self.infers_missed_runs() {
             records.created.or(self.changed.max(self.created))
         } else {
             records.created.max(self.created)
         };
+        // Remove the placeholders of an earlier call.
         records.runs.retain(|run| Self::is_recorded(&run.id));
         let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
         // If the engine has created that run, it has not yet worked out the next.
@@ -141,15 +144,19 @@ impl Definition {
             DueTimes::Named(next) => {
                 // A named time can include jitter, which the run's start has and its due time lacks. An open run makes the
                 // engine skip the time on purpose, but nothing else shows a manual one that hangs.
-                let explains = |run: &Run, due| {
+                let excuses_due_time = |run: &Run, due| {
                     let is_open_or_later = run.state == RunState::Open || run.ready_since() >= due;
                     let was_open = run.ready_since() <= due && run.ended_at() > Some(due);
                     was_open || (run.is_automatic() && is_open_or_later)
                 };
-                let is_owed = |due: &UnixMillis| {
-                    *due <= now && !self.is_paused && !records.runs.iter().any(|run| explains(run, *due))
+                let is_still_missed = |due: &UnixMillis| {
+                    *due <= now
+                        && !self.is_paused
+                        && !records.runs.iter().any(|run| excuses_due_time(run, *due))
                 };
-                records.next_due.filter(is_owed).or(unless_created(*next))
+                // The engine has moved on from a time that it missed, so keep the one that it reported
+                // earlier.
+                records.next_due.filter(is_still_missed).or(unless_created(*next))
             }
             DueTimes::Moving(next) => {
                 unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
@@ -158,6 +165,7 @@ impl Definition {
                 .and_then(unless_created)
                 .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
             DueTimes::SinceLastSuccess { timetables, after } => {
+                // A paused pipeline misses nothing after its last run.
                 let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
                 // An engine that allows one run at a time has skipped on purpose while the last success ran.
                 let success = records.runs.automatic_successes().next_back().and_then(Run::succeeded_at);
@@ -167,10 +175,11 @@ impl Definition {
             }
         };
         if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
-            // It is failing now, so nothing that a person has done since is a repair.
-            let is_attended = list_repairs(records).any(|time| time >= since);
+            // The trigger is failing now, so date the failure after any resume or manual success, which would
+            // otherwise count as its repair.
+            let has_later_repair = list_repairs(records).any(|time| time >= since);
             let state =
-                RunState::Failed { ended: if is_attended { now.plus(Millis::new(1)) } else { since } };
+                RunState::Failed { ended: if has_later_repair { now.plus(Millis::new(1)) } else { since } };
             let id = TRIGGER_RUN.to_owned();
             records.runs.insert(Run { id, trigger: Trigger::Event, due: since, queued: since, state });
         }

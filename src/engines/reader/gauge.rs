@@ -128,7 +128,8 @@ impl EngineGauge {
                 else {
                     return Ok(GaugeReading::NoSuchObject);
                 };
-                // A rerun would wait for the resume, and use up the only attempt.
+                // A paused pipeline has no gaps: a rerun would wait for the resume, and use up the only
+                // attempt.
                 if gauge == PipelineGauge::Gaps && definition.is_paused {
                     return Ok(GaugeReading::Value(0));
                 }

@@ -47,7 +47,8 @@ enum Stop {
     Limit,
 }
 
-/// Returns the history, and the records from which it was translated. The arguments are those of
+/// Reads a pipeline's newest runs, and then the older successes and open runs that a verdict needs. Returns
+/// the history, and the records from which it was translated. The arguments are those of
 /// [`Reader::read_history`](super::Reader::read_history).
 pub(super) async fn read_history<P: RunPages>(
     pages: &P,
@@ -55,6 +56,7 @@ pub(super) async fn read_history<P: RunPages>(
     known: Option<&Runs>,
     since: Option<UnixMillis>,
 ) -> Result<(History, Vec<P::Record>), RequestError> {
+    // Enough runs are needed from before `start`. Without a past period, every run counts as before it.
     let start = since.unwrap_or(UnixMillis::new(u64::MAX));
     let limit = if since.is_some() { MAX_PERIOD_RECORDS } else { MAX_SEARCHED_RECORDS };
     let is_earlier = |run: &&Run| run.due < start;
@@ -74,11 +76,15 @@ pub(super) async fn read_history<P: RunPages>(
     }
     let lacks_success = newest.iter().all(|run| run.succeeded_at().is_none());
     if stop == Stop::Limit || (stop == Stop::Enough && lacks_success) {
-        read_pages(pages, Selection::Successes, 0, |_| true, &mut records).await?;
+        // The newest runs have too few successes, so add one page of those.
+        let one_page_is_enough = |_: &Runs| true;
+        read_pages(pages, Selection::Successes, 0, one_page_is_enough, &mut records).await?;
     }
+    // An old run that is stuck matters too. Without `known`, nothing rules one out.
     let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);
     if stop != Stop::EndOfList && known.is_none_or(|known| known.iter().any(is_unseen)) {
-        read_pages(pages, Selection::Open, MAX_SEARCHED_RECORDS, |_| false, &mut records).await?;
+        let never_enough = |_: &Runs| false;
+        read_pages(pages, Selection::Open, MAX_SEARCHED_RECORDS, never_enough, &mut records).await?;
     }
     history.runs = pages.to_runs(&records);
     Ok((history, records))
@@ -94,7 +100,7 @@ async fn read_pages<P: RunPages>(
 ) -> Result<Stop, RequestError> {
     let mut cursor = None;
     let mut added = 0;
-    let mut checked = 0;
+    let mut added_at_last_check = 0;
     loop {
         let (page, next) = pages.read_page(selection, cursor).await?;
         // An empty page counts too, so that a list without an end stops.
@@ -104,10 +110,11 @@ async fn read_pages<P: RunPages>(
         if cursor.is_none() {
             return Ok(Stop::EndOfList);
         }
-        // Each check translates all records, so in a long list they become rarer.
-        if added >= limit || added - checked > checked / 4 {
-            checked = added;
+        // Each check translates all records, so check again only once they have grown by a quarter.
+        if added >= limit || added - added_at_last_check > added_at_last_check / 4 {
+            added_at_last_check = added;
             let mut runs = pages.to_runs(records);
+            // If the list is not ordered by due time, older runs may still have gaps, and do not count yet.
             let complete_after = pages.complete_after(records);
             runs.retain(|run| Some(run.due) > complete_after);
             if is_enough(&runs) {

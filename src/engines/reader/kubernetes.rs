@@ -106,6 +106,7 @@ impl Reader for KubernetesReader {
         listed_history(cron_job)
     }
 
+    /// Returns the newest warning event. Without one, a due time that has no run gets a general explanation.
     fn find_cause<'a>(&'a self, cron_job: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
         Box::pin(async move {
             let summary = "Kubernetes has no Job for that time; it was not created, or was replaced or deleted without a success";
@@ -151,6 +152,8 @@ pub(super) fn to_definitions(cron_jobs: &[CronJob], jobs: &[Job]) -> Vec<Definit
     cron_jobs.iter().map(translate).collect()
 }
 
+/// Translates a CronJob and its Jobs into a pipeline. Runs whose Jobs were deleted are rebuilt from the
+/// CronJob's status.
 fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     let Object { metadata, spec, status } = cron_job;
     let Time(anchor) = status.last_schedule_time.unwrap_or(metadata.creation_timestamp);
@@ -161,7 +164,8 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     }
     let causes = jobs.iter().filter_map(|job| Some((job.metadata.name.clone(), to_cause(job)?))).collect();
     let mut listed = ListedRuns { runs, causes, lacks_last_outcome: false };
-    // An active Job without a record may have succeeded since the CronJob was read.
+    // The last scheduled Job has failed if it is gone, and no success was recorded since. That does not
+    // follow while a Job is active, or if a short TTL can delete one before its success is recorded.
     if let Some(Time(last)) = status.last_schedule_time
         && status.active.is_empty()
         && spec.job_template.spec.ttl_seconds_after_finished.is_none_or(|ttl| ttl >= MIN_RELIABLE_TTL_SECONDS)
@@ -170,7 +174,8 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     {
         listed.add_deleted_failure(last);
     }
-    // Manual successes can push the automatic ones out of the history.
+    // Missed runs count only from the oldest success that is kept: manual successes can push the automatic
+    // ones out of the history.
     let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some());
     let after = oldest_success.map(|run| run.due).unwrap_or_default();
     Definition {
@@ -186,21 +191,22 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     }
 }
 
-/// Rebuilds the newest success if its Job is gone. Nothing shows whether that Job was manual.
+/// Rebuilds the newest success from the CronJob's status if its Job is gone. It counts as scheduled, because
+/// nothing shows whether that Job was manual.
 fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timetable]) -> Option<Run> {
     let Time(ended) = status.last_successful_time?;
     if runs.iter().any(|run| run.succeeded_at() >= Some(ended)) {
         return None;
     }
     let last_due = |by: UnixMillis| last_due_by(timetables, by).unwrap_or(by);
-    let mut latest = last_due(ended.min(status.last_schedule_time?.0));
-    // A slow success can delay the Job of the next due time, which then has its own outcome.
-    if runs.automatic().any(|run| run.due == latest && run.ended_at().is_none_or(|end| end > ended)) {
-        latest = last_due(latest.minus(Millis::new(1)));
+    let mut latest_due = last_due(ended.min(status.last_schedule_time?.0));
+    // If that due time has its own Job, which ended later, the success was a slow run of the time before.
+    if runs.automatic().any(|run| run.due == latest_due && run.ended_at().is_none_or(|end| end > ended)) {
+        latest_due = last_due(latest_due.minus(Millis::new(1)));
     }
-    // A manual success follows the failure that it repairs, which may have the same due time.
-    let earlier = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
-    let due = earlier.map(|run| run.due.plus(Millis::new(1))).fold(latest, UnixMillis::max);
+    // Order it after every failure that ended before it, because it may be their manual repair.
+    let earlier_failures = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
+    let due = earlier_failures.map(|run| run.due.plus(Millis::new(1))).fold(latest_due, UnixMillis::max);
     let state = RunState::Succeeded { ended };
     Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
 }

@@ -76,6 +76,7 @@ impl Reader for PrefectReader {
         Box::pin(self.connection.transport().set_budget(per_minute))
     }
 
+    /// Returns a quota that grows with the number of deployments, or `None` if this reader needs none.
     fn quota(&self) -> Option<NonZeroU16> {
         if !self.has_quota {
             return None;
@@ -88,6 +89,7 @@ impl Reader for PrefectReader {
         Box::pin(async move {
             self.apply_quota().await;
             let pipelines = self.list_deployments().await?;
+            // The quota depends on the number of deployments, so it is applied again.
             self.deployments.store(pipelines.len(), Ordering::Relaxed);
             self.apply_quota().await;
             Ok(Listing { blockers: self.list_dead_runs(now).await, ..Listing::of(pipelines) })
@@ -98,6 +100,7 @@ impl Reader for PrefectReader {
         Box::pin(async move {
             let runs = json!({ "state": open_states(), "expected_start_time": due_by(now), "deployment_id": { "is_null_": false } });
             let filter = json!({ "flow_runs": runs, "sort": "ID_DESC" });
+            // With too many to list, `None` makes the caller read each deployment's own.
             if self.count("/flow_runs/count", &json!({ "flow_runs": runs })).await? > MAX_OPEN_RUNS as u64 {
                 return Ok(None);
             }
@@ -133,7 +136,7 @@ impl Reader for PrefectReader {
         Box::pin(async move {
             let pages = DeploymentRuns { reader: self, id: &deployment.id, now, is_only_scheduled: false };
             let (mut history, _) = read_history(&pages, deployment, known, since).await?;
-            // Manual runs can crowd out the scheduled ones.
+            // Manual runs can crowd the scheduled ones out of the pages, so read those separately.
             if history.omits_owed_runs
                 && deployment.schedule.is_some()
                 && !history.runs.iter().all(Run::is_automatic)
@@ -147,7 +150,8 @@ impl Reader for PrefectReader {
             }
             let mut records = Pipeline { runs: history.runs.clone(), ..Pipeline::default() };
             deployment.describe(&mut records, None, now);
-            // A pause leaves a gap in the runs, and so does a scheduler that is down. Only after a pause is a run planned.
+            // A run seems overdue, but an earlier pause leaves the same gap as a dead scheduler. A planned
+            // future run shows that the scheduler works.
             if records.has_own_trigger
                 && !deployment.is_paused
                 && records.next_due.is_none_or(|due| due <= now)
@@ -190,7 +194,7 @@ impl Reader for PrefectReader {
 impl PrefectReader {
     pub(super) fn new(connection: Connection, purpose: Purpose) -> Self {
         Self {
-            // A self-hosted server has no rate limit that one scan could use up.
+            // A scan needs a quota only on Prefect Cloud, whose URLs have an account.
             has_quota: purpose == Purpose::Watch || connection.url().contains("/accounts/"),
             connection,
             deployments: AtomicUsize::new(0),
@@ -209,8 +213,9 @@ impl PrefectReader {
         self.flows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Lists all deployments. Their names include those of their flows, which are fetched once and cached.
     async fn list_deployments(&self) -> Result<Vec<Definition>, RequestError> {
-        // Names repeat, so only this order is the same for every page.
+        // Sort by creation: names repeat, so an order by name could differ between pages.
         let listed: Vec<Deployment> =
             self.read_all("/deployments/filter", &json!({ "sort": "CREATED_DESC" })).await?;
         let listed =
@@ -232,7 +237,8 @@ impl PrefectReader {
         Ok(named.collect())
     }
 
-    /// Prefect cannot filter on the time of a change, so this asks for the runs that came due, ended, or are active.
+    /// Returns the runs that may have changed since `since`. Prefect cannot filter on the time of a change,
+    /// so this asks for those that came due, ended, or are active.
     async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -248,7 +254,7 @@ impl PrefectReader {
             "end_time": { "after_": to_rfc_3339(since) },
             "state": { "operator": "or_", "type": { "any_": ACTIVE_STATES }, "name": { "any_": ["AwaitingRetry"] } },
         });
-        // A run that crashes can lack an end time.
+        // Also ask for the known open runs by ID, because one that crashes can lack an end time.
         if !open.is_empty() {
             runs["id"] =
                 json!({ "any_": Vec::from_iter(open.iter().take(MAX_FOLLOWED_RUNS).map(|run| &run.id)) });
@@ -258,6 +264,7 @@ impl PrefectReader {
         Ok(group_by_deployment(self.read_all("/flow_runs/filter", &filter).await?, now))
     }
 
+    /// Returns the due time of the next automatic run that Prefect has created in advance, if any.
     async fn read_planned_run(&self, id: &str, now: UnixMillis) -> Result<Option<UnixMillis>, RequestError> {
         let runs = json!({
             "deployment_id": { "any_": [id] },
@@ -299,6 +306,7 @@ impl PrefectReader {
         let mut body = filter.clone();
         body["offset"] = offset.into();
         let page: Vec<T> = self.connection.read(&Request::post(path, &body)).await?;
+        // The server's page size is unknown, but is at least that of the longest page so far.
         let longest = self.longest_page.fetch_max(page.len(), Ordering::Relaxed);
         let is_last = page.is_empty() || page.len() < longest;
         Ok((page, is_last))
@@ -323,7 +331,7 @@ impl RunPages for DeploymentRuns<'_> {
             Selection::Successes => runs["state"] = json!({ "type": { "any_": ["COMPLETED"] } }),
             Selection::Open => runs["state"] = open_states(),
         }
-        // The oldest open run decides the verdict.
+        // Read open runs oldest first, because the oldest decides the verdict.
         let sort = if selection == Selection::Open { "EXPECTED_START_TIME_ASC" } else { NEWEST_FIRST };
         let offset = cursor.and_then(|offset| offset.parse().ok()).unwrap_or(0);
         let filter = json!({ "flow_runs": runs, "sort": sort });
@@ -346,6 +354,7 @@ fn due_by(now: UnixMillis) -> Value {
     json!({ "before_": to_rfc_3339(now) })
 }
 
+/// Groups the runs that are due by deployment. Prefect also lists future runs, which are left out.
 fn group_by_deployment(runs: Vec<FlowRun>, now: UnixMillis) -> RunsByPipeline {
     let mut grouped = RunsByPipeline::new();
     for run in runs {

@@ -69,6 +69,7 @@ impl Reader for TemporalReader {
         Box::pin(self.list_changed_runs(known, since))
     }
 
+    /// Reads a Schedule's workflows, and adds the expired runs that its description still lists.
     fn read_history<'a>(
         &'a self,
         schedule: &'a Definition,
@@ -77,16 +78,16 @@ impl Reader for TemporalReader {
         _: UnixMillis,
     ) -> Read<'a, History> {
         Box::pin(async move {
-            // The list starts with the open workflows, so they need no query of their own.
             let pages = ScheduledRuns { reader: self, schedule };
+            // The list starts with the open workflows, so an empty set of known runs skips their own query.
             let (mut history, _) = read_history(&pages, schedule, Some(&Runs::default()), since).await?;
             // The HTTP API has no path for an ID with a slash.
             if !schedule.id.contains('/') {
                 match self.describe_schedule(&schedule.id).await {
                     Ok(info) => history.runs = complete_runs(schedule, &info, &history.runs),
-                    // Only the description lists the runs that have expired.
+                    // Without any run, the description is the only evidence, so its failure is an error.
                     Err(error) if history.runs.automatic().next().is_none() => return Err(error),
-                    // Temporal cannot describe a Schedule that fails to start its workflow.
+                    // The workflows are enough. Temporal cannot describe a Schedule that fails to start one.
                     Err(_) => {}
                 }
             }
@@ -181,6 +182,8 @@ impl TemporalReader {
         Ok(self.get::<Described>(&format!("schedules/{}", percent_encode_value(id))).await?.info)
     }
 
+    /// Returns the runs that have started or ended since `since`, and marks the pipelines for which only the
+    /// full history can classify a run.
     async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -199,11 +202,13 @@ impl TemporalReader {
             let Some(executions) = by_schedule.get(&pipeline.id) else { continue };
             for mut run in to_runs(pipeline, executions).iter().cloned() {
                 match runs.iter().find(|earlier| earlier.id == run.id) {
-                    // The first attempt may be older than these changes.
+                    // Update only the state, because the first attempt may be older than these changes.
                     Some(earlier) if earlier.state == RunState::Open || earlier.state == run.state => {
                         run = Run { state: run.state, ..earlier.clone() };
                     }
+                    // A new run that started on time is an ordinary one.
                     None if run.queued.since(run.due) < BACKFILL_AGE => {}
+                    // An ended run has changed, or a late one may be a backfill.
                     Some(_) | None => changes.stale.push(pipeline.id.clone()),
                 }
                 changes.runs.entry(pipeline.id.clone()).or_default().push(run);
@@ -242,19 +247,22 @@ impl RunPages for ScheduledRuns<'_> {
     }
 }
 
-/// Adds the runs that only the Schedule still lists, and marks the backfills of times before its creation as manual.
+/// Adds the expired runs that only the Schedule's description still lists to the `retained` ones, and marks
+/// backfills of times before the Schedule's creation as manual.
 fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) -> Runs {
     let oldest_retained = retained.iter().map(|run| run.due).min();
     let mut expired: Vec<Run> = Vec::new();
     for run in info.recent_actions.iter().filter_map(|action| action.to_run(schedule)) {
         match run.state {
             _ if oldest_retained.is_some_and(|oldest| run.due >= oldest) => {}
-            // Its record is out of date, so it may have succeeded.
+            // This record is out of date, and the run may have succeeded, so earlier failures no longer
+            // count.
             RunState::Open => expired.retain(|earlier| earlier.failed_at().is_none()),
             RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
         }
     }
-    // An earlier Schedule with this ID started its runs before the creation, and a deploy must not excuse them.
+    // Both times matter: runs that an earlier Schedule with this ID started must stay automatic, or a deploy
+    // would excuse their failures.
     let is_backfill = |run: &Run| {
         info.create_time.is_some_and(|super::Time(created)| run.due < created && run.queued >= created)
     };

@@ -40,6 +40,7 @@ impl Timetable {
         Some(Self::Cron { expression: expression.to_owned(), zone: zone.to_owned(), repeated_hour })
     }
 
+    /// Returns the first due time that is later than `time`.
     fn first_after(&self, time: UnixMillis) -> Option<UnixMillis> {
         match self {
             Self::Cron { expression, zone, repeated_hour } => {
@@ -67,7 +68,7 @@ pub(crate) fn due_times_after(
     std::iter::successors(first_due_after(timetables, time), |due| first_due_after(timetables, *due))
 }
 
-/// Returns the last due time up to `time`.
+/// Returns the last due time up to `time`. Timetables step only forward, so it searches ever longer periods.
 pub(crate) fn last_due_by(timetables: &[Timetable], time: UnixMillis) -> Option<UnixMillis> {
     LOOKBACK_SECONDS.into_iter().find_map(|seconds| {
         let start = time.minus(Millis::from_secs(seconds));
@@ -97,6 +98,7 @@ pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
     }
     // Engines let a range wrap around, as in `22-2` or `FRI-MON`. The library refuses that, so split it in two.
     let unwrap_range = |index: usize, item: &str| {
+        // Test the item by itself, with every other field a wildcard.
         let mut alone = ["*"; FIELD_BOUNDS.len()];
         alone[index] = item;
         let (lowest, highest) = FIELD_BOUNDS[index];
@@ -114,7 +116,8 @@ pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
     parser.parse(&rewritten.join(" ")).ok()
 }
 
-/// Searches one offset from UTC at a time, as a clock on the wall passes through them.
+/// Returns the first time after `time` at which `cron` matches in `zone`. It searches with one UTC offset at
+/// a time, so that changes of daylight saving time are handled as a wall clock passes through them.
 fn first_match_after(
     cron: &Cron,
     zone: &TimeZone,
@@ -131,7 +134,9 @@ fn first_match_after(
         let is_repeated_later =
             || zone.to_ambiguous_timestamp(local).later().is_ok_and(|later| later > found);
         from = match change {
+            // The offset changes before this match, so search again from there.
             Some(change) if change <= found => change,
+            // This local time occurs twice, and is due only the second time.
             _ if repeated_hour == RepeatedHour::RunsOnce && is_repeated_later() => {
                 found.checked_add(second).ok()?
             }

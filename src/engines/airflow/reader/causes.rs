@@ -29,23 +29,24 @@ const UNFINISHED_STATES: [&str; 6] =
 
 impl AirflowReader {
     pub(super) async fn explain_run(&self, dag_id: &str, run: &Run) -> Result<Option<Cause>, RequestError> {
-        let tasks =
+        let tasks_path =
             format!("{}/dagRuns/{}/taskInstances", self.dag_path(dag_id), percent_encode_value(&run.id));
         if run.failed_at().is_some() {
-            self.explain_failure(&tasks).await.map(Some)
+            self.explain_failure(&tasks_path).await.map(Some)
         } else {
-            self.explain_wait(&tasks).await
+            self.explain_wait(&tasks_path).await
         }
     }
 
-    async fn explain_failure(&self, tasks: &str) -> Result<Cause, RequestError> {
-        let failed = self.list_tasks(tasks, &["failed"]).await?;
+    /// Returns the task of a run that failed first, with the error line from its log.
+    async fn explain_failure(&self, tasks_path: &str) -> Result<Cause, RequestError> {
+        let failed = self.list_tasks(tasks_path, &["failed"]).await?;
         // Later failures often follow from the first. A task that never started was only marked as failed.
         let Some(task) = failed.iter().min_by_key(|task| (task.start_date.is_none(), task.end_date)) else {
             return Ok(Cause::RunEndedFromOutside);
         };
         let log = format!(
-            "{tasks}/{}/logs/{}?full_content=true&map_index={}",
+            "{tasks_path}/{}/logs/{}?full_content=true&map_index={}",
             percent_encode_value(&task.task_id),
             task.try_number,
             task.map_index
@@ -55,21 +56,24 @@ impl AirflowReader {
         Ok(Cause::TaskFailed { task: task_name(task), error: error.as_deref().map(bounded_text) })
     }
 
-    async fn read_error_line(&self, log: String) -> Result<Option<String>, RequestError> {
+    /// Fetches a task's log, and returns its last error. The log is JSON in Airflow 3, and text in Airflow 2.
+    async fn read_error_line(&self, log_path: String) -> Result<Option<String>, RequestError> {
         let connection = self.api.connection.with_limits(LOG_LIMITS);
         match self.api.generation {
             Generation::Three => {
-                Ok(connection.read::<logs::StructuredLog>(&Request::get(log)).await?.last_error())
+                Ok(connection.read::<logs::StructuredLog>(&Request::get(log_path)).await?.last_error())
             }
             Generation::Two => {
-                let reply = connection.read_reply(&Request::get(log).accepting("text/plain")).await?;
+                let reply = connection.read_reply(&Request::get(log_path).accepting("text/plain")).await?;
                 Ok(logs::last_error_line(&String::from_utf8_lossy(reply.body())).map(str::to_owned))
             }
         }
     }
 
-    async fn explain_wait(&self, tasks: &str) -> Result<Option<Cause>, RequestError> {
-        let unfinished = self.list_tasks(tasks, &UNFINISHED_STATES).await?;
+    /// Returns what holds up an open run: its most urgent unfinished task, or the pool that this task waits
+    /// for.
+    async fn explain_wait(&self, tasks_path: &str) -> Result<Option<Cause>, RequestError> {
+        let unfinished = self.list_tasks(tasks_path, &UNFINISHED_STATES).await?;
         let rank = |task: &TaskInstance| {
             UNFINISHED_STATES.iter().position(|state| task.state.as_deref() == Some(state))
         };
@@ -77,6 +81,7 @@ impl AirflowReader {
             return Ok(None);
         };
         let state = task.state.as_deref().unwrap_or_default();
+        // A task stays in this state while it waits for a slot of its pool.
         if state == "scheduled"
             && let Some(pool) = &task.pool
         {
@@ -84,6 +89,7 @@ impl AirflowReader {
             let task = task_name(task);
             let pool = bounded_text(pool);
             match self.api.read::<Pool>(&request).await {
+                // The pool is full. The range excludes -1, which means unlimited.
                 Ok(Pool { slots, occupied_slots }) if (0..=occupied_slots).contains(&slots) => {
                     return Ok(Some(Cause::PoolFull { task, pool }));
                 }
@@ -106,13 +112,14 @@ impl AirflowReader {
     }
 
     /// Returns the first page of a run's tasks that are in one of `states`.
-    async fn list_tasks(&self, tasks: &str, states: &[&str]) -> Result<Vec<TaskInstance>, RequestError> {
-        let list = format!("{tasks}?state={}", states.join("&state="));
+    async fn list_tasks(&self, tasks_path: &str, states: &[&str]) -> Result<Vec<TaskInstance>, RequestError> {
+        let list = format!("{tasks_path}?state={}", states.join("&state="));
         Ok(self.api.read::<Page<TaskInstance>>(&Request::get(page_path(&list, 0))).await?.entries)
     }
 }
 
 fn task_name(task: &TaskInstance) -> String {
     let id = bounded_text(&task.task_id);
+    // A task that is not mapped has the index -1.
     if task.map_index < 0 { id } else { format!("{id}[{}]", task.map_index) }
 }

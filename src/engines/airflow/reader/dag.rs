@@ -21,6 +21,8 @@ const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
 
+/// Sorts Airflow's DAGs into pipelines and recently vanished ones. Airflow marks a DAG as stale both when it
+/// was removed and when its file is broken, and only the broken ones remain pipelines.
 pub(super) fn to_listing(
     listed: Vec<ListedDag>,
     errors: Result<Vec<ImportError>, RequestError>,
@@ -33,8 +35,8 @@ pub(super) fn to_listing(
         let load_error = find_load_error(&dag, errors.as_deref().ok());
         let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
         let was_recently_loaded = dag.last_parsed_time >= Some(Time(now.minus(RECENTLY_LOADED)));
-        // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
-        // other DAGs still load, as beside one with a cycle, the error names the broken one.
+        // An error marks every DAG that its file ever had. It applies only to those that were in the file's
+        // last successful parse, and to one that it names, such as a DAG with a cycle.
         let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
             dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied() || names_dag(error, &dag.dag_id)
         });
@@ -42,6 +44,7 @@ pub(super) fn to_listing(
         if !is_stale || is_broken {
             dags.push(dag);
         } else if dag.schedule.is_some() && !dag.is_paused && was_recently_loaded {
+            // It was running on a schedule until recently, so its absence may be an accident.
             vanished.push(dag.labels.name);
         }
     }
@@ -49,12 +52,14 @@ pub(super) fn to_listing(
     Listing { vanished, load_errors, ..Listing::of(dags) }
 }
 
-/// Returns for each file when Airflow stored the first DAG of its latest parse. Storing thousands of DAGs takes a while.
+/// Returns, for each file, when its latest parse began. Storing a file's DAGs takes a while, so their times
+/// differ slightly.
 fn find_last_parses(dags: &[ListedDag]) -> BTreeMap<Option<String>, Time> {
     let mut parsed =
         Vec::from_iter(dags.iter().filter_map(|dag| Some((dag.last_parsed_time?, &dag.fileloc))));
     parsed.sort_unstable();
     let mut starts: BTreeMap<Option<String>, Time> = BTreeMap::new();
+    // Go back from each file's newest time, for as long as the gaps are short enough for one parse.
     for (Time(time), file) in parsed.into_iter().rev() {
         let Time(start) = starts.entry(file.clone()).or_insert(Time(time));
         if start.since(time) <= SAME_PARSE {
@@ -102,6 +107,7 @@ fn to_load_error(error: &ImportError) -> LoadError {
     LoadError { file: bounded_text(&error.filename), error: bounded_text(last_line.unwrap_or_default()) }
 }
 
+/// Translates a listed DAG. The schedule is `timetable_summary` in Airflow 3, and `schedule_interval` in 2.
 fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition {
     let interval = listed.schedule_interval.map(|interval| {
         interval
@@ -110,7 +116,7 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
     });
     let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
     let failure_limit = listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
-    // Some versions erase the first time while `max_active_runs` are open, and keep the second.
+    // Some versions erase `next_dagrun_run_after` while `max_active_runs` runs are open.
     let next_run = listed.next_dagrun_run_after.or(listed.next_dagrun_data_interval_end);
     Definition {
         labels: Labels {
@@ -129,7 +135,8 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
     }
 }
 
-/// Returns the earliest time that is known to have been due without a run, or else `next_run`, which Airflow names.
+/// Returns the earliest time that is known to have been due without a run. That is `next_run`, which Airflow
+/// reports, unless Airflow has skipped earlier times. `last_due` is that of the newest scheduled run.
 pub(crate) fn find_next_due(
     dag: &Definition,
     records: &Pipeline,
@@ -137,15 +144,16 @@ pub(crate) fn find_next_due(
     next_run: UnixMillis,
     now: UnixMillis,
 ) -> UnixMillis {
-    // Airflow changes the time only when it loads the DAG.
+    // Nothing was skipped if the time is still ahead. Airflow does not move it for a paused or broken DAG.
     if next_run > now || dag.is_paused || dag.load_error.is_some() {
         return next_run;
     }
     // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
-    let named_earlier = records.next_due.filter(|due| Some(*due) > last_due);
+    let reported_earlier = records.next_due.filter(|due| Some(*due) > last_due);
+    // While `max_active_runs` blocks new runs, count from the first due time after the block began.
     let blocked_since = dag.blocking_run(&records.runs).map(Run::ready_since);
     let known = KnownDueTimes { last_run: last_due, next_run };
     let schedule = dag.schedule.as_deref().unwrap_or_default();
     let first_skipped = last_due.max(blocked_since).and_then(|start| first_due_after(schedule, known, start));
-    named_earlier.into_iter().chain(first_skipped).fold(next_run, UnixMillis::min)
+    reported_earlier.into_iter().chain(first_skipped).fold(next_run, UnixMillis::min)
 }

@@ -38,6 +38,8 @@ enum Stop {
 }
 
 impl AirflowReader {
+    /// Reads a DAG's newest runs, and then any older ones that a verdict needs: successes, the start of an
+    /// ongoing failure, and open runs. With `since`, it reads enough to judge every time from then on.
     pub(super) async fn read_dag_history(
         &self,
         dag: &Definition,
@@ -46,12 +48,14 @@ impl AirflowReader {
         now: UnixMillis,
     ) -> Result<History, RequestError> {
         let mut reading = Reading { reader: self, dag, runs: BTreeMap::new() };
+        // Enough runs are needed from before `start`. Without a past period, every run counts as before it.
         let start = since.unwrap_or(UnixMillis::new(u64::MAX));
         let limit = if since.is_some() { MAX_PERIOD_RUNS } else { MAX_SEARCHED_RUNS };
         let newest_first = format!("order_by=-{}", self.sort_field());
         let stop = reading.read_pages(&newest_first, limit, |reading| reading.has_recent_runs(start)).await?;
         let oldest = reading.runs.values().map(DagRun::sort_time).min().unwrap_or_default();
         let has_automatic_runs = reading.automatic().next().is_some();
+        // Automatic runs may exist beyond the limit, so the DAG must not pass as a manual one.
         if stop == Stop::Limit && !has_automatic_runs {
             return Err(RequestError::TooManyManualRuns(limit));
         }
@@ -61,11 +65,15 @@ impl AirflowReader {
             _ if has_automatic_runs => omits_owed_runs = reading.read_older_runs(oldest, start).await?,
             Stop::Enough | Stop::Limit => reading.read_last_manual_success(start).await?,
         }
+        // An old run that is stuck matters too. Without `known`, nothing rules one out.
         let may_have_older_open_runs = known.is_none_or(|known| {
             known.iter().any(|run| run.state == RunState::Open && !reading.runs.contains_key(&run.id))
         });
         if stop != Stop::EndOfList && may_have_older_open_runs {
-            reading.read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, |_| false).await?;
+            let never_enough = |_: &Reading<'_>| false;
+            reading
+                .read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, never_enough)
+                .await?;
         }
         let queue_times = reading.find_queue_times(now).await?;
         let mut runs = Vec::from_iter(reading.runs.values().map(DagRun::to_run));
@@ -92,32 +100,35 @@ impl Reading<'_> {
             >= SUCCESSES_NEEDED
     }
 
-    /// Reads the successes before `oldest`, and the first runs of an incident that began before it. Returns whether
-    /// that leaves out runs of the incident.
+    /// Reads the successes before `oldest`, the oldest run read so far, and the first runs of a series of
+    /// failures that began before it. Returns whether some runs of that series remain unread.
     async fn read_older_runs(&mut self, oldest: UnixMillis, start: UnixMillis) -> Result<bool, RequestError> {
         let field = self.reader.sort_field();
-        // Airflow's times have microseconds, which ours lack.
+        // Add a millisecond, because Airflow's times have microseconds, which ours lack.
         let older = format!("{field}_lte={}", query_time(oldest.plus(Millis::new(1))));
         if !self.has_successes(start) {
             let successes = format!("order_by=-{field}&state=success&{older}");
             self.read_pages(&successes, MAX_SEARCHED_RUNS, |reading| reading.has_successes(start)).await?;
         }
         let successes = self.automatic().filter(|run| run.has_succeeded());
-        let mut from = successes.map(DagRun::sort_time).max().unwrap_or_default();
-        // The incident starts after the newest success, or else after the manual run that repaired it.
+        let mut failing_after = successes.map(DagRun::sort_time).max().unwrap_or_default();
+        // The failures start after the newest success. If a manual success then repaired the DAG, a second
+        // round reads those after the repair.
         for _ in ["success", "repair"] {
-            if from >= oldest {
+            // The pages that were already read cover all runs since then.
+            if failing_after >= oldest {
                 return Ok(false);
             }
-            let following = format!("order_by={field}&{field}_gte={}&{older}", query_time(from));
-            if self.read_pages(&following, 0, |_| true).await? == Stop::EndOfList {
+            let following = format!("order_by={field}&{field}_gte={}&{older}", query_time(failing_after));
+            if self.read_first_page(&following).await? == Stop::EndOfList {
                 return Ok(false);
             }
-            let first_owed = self.automatic().map(DagRun::sort_time).filter(|time| *time > from).min();
+            let first_after_success =
+                self.automatic().map(DagRun::sort_time).filter(|time| *time > failing_after).min();
             let manual_successes =
                 self.runs.values().filter(|run| run.has_succeeded()).map(DagRun::sort_time);
-            match manual_successes.filter(|time| Some(*time) > first_owed).min() {
-                Some(repair) => from = repair,
+            match manual_successes.filter(|time| Some(*time) > first_after_success).min() {
+                Some(repair) => failing_after = repair,
                 None => break,
             }
         }
@@ -134,22 +145,21 @@ impl Reading<'_> {
                 .await?;
         }
         if !has_success(self) {
-            self.read_pages(&format!("order_by={field}"), 0, |_| true).await?;
+            self.read_first_page(&format!("order_by={field}")).await?;
         }
-        // Automatic runs from these pages are from an earlier life of the DAG, and their successors were not read.
+        // Drop automatic runs: they are from an earlier schedule, and the runs after them were not read.
         self.runs.retain(|_, run| run.trigger() == Trigger::Manual);
         Ok(())
     }
 
-    /// Returns a time by which each run that lacks a queue time had been queued.
-    ///
-    /// Airflow 2 does not show when a run last changed, but can filter on it. Asking for ever older changes finds at least
-    /// half of each wait.
+    /// Estimates when each run that lacks a queue time was queued, by run ID. Airflow 2 does not show when a
+    /// run last changed, but can filter on it. Doubling the age in that filter finds at least half of each
+    /// wait.
     async fn find_queue_times(&self, now: UnixMillis) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
         let waiting = self.runs.values().filter(|run| run.lacks_queue_time());
         let mut queue_times = BTreeMap::from_iter(waiting.map(|run| (run.dag_run_id.clone(), now)));
         let mut wait = SHORTEST_NOTICED_WAIT;
-        // A paused DAG's runs do not start, and its clock stands still.
+        // A paused DAG's waits do not count, so they need no requests.
         let mut may_be_older = !queue_times.is_empty() && !self.dag.is_paused;
         while may_be_older && wait <= LONGEST_NOTICED_WAIT {
             let time = now.minus(wait);
@@ -165,6 +175,10 @@ impl Reading<'_> {
         Ok(queue_times)
     }
 
+    async fn read_first_page(&mut self, query: &str) -> Result<Stop, RequestError> {
+        self.read_pages(query, 0, |_| true).await
+    }
+
     /// Adds pages of the DAG's runs, at least one, until there are enough or more than `limit`.
     async fn read_pages(
         &mut self,
@@ -176,6 +190,7 @@ impl Reading<'_> {
         let mut offset = 0;
         loop {
             let page: Page<DagRun> = self.reader.api.read(&Request::get(page_path(&list, offset))).await?;
+            // An empty page before the end would repeat for ever.
             if page.entries.is_empty() && offset < page.total_entries {
                 return Err(RequestError::ListChanged);
             }

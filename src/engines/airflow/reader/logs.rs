@@ -34,18 +34,20 @@ struct Exception {
 }
 
 impl StructuredLog {
+    /// Returns the best description of the failure: the task's own exception, or else the last exception, or
+    /// else the last error message. Later errors often come from callbacks.
     pub(super) fn last_error(&self) -> Option<String> {
-        let mut own_exception = None;
-        let mut exception = None;
+        let mut task_exception = None;
+        let mut last_exception = None;
         let mut last_error = None;
         let mut text = String::new();
         for entry in &self.content {
             let line = match entry {
                 LogEntry::Structured { event, level, error_detail } => {
                     let raised = error_detail.as_ref().and_then(|chain| chain.first());
-                    exception = raised.or(exception);
+                    last_exception = raised.or(last_exception);
                     if event == TASK_FAILURE {
-                        own_exception = raised;
+                        task_exception = raised;
                     }
                     if matches!(level.as_deref(), Some("error" | "critical")) {
                         last_error = Some(event.as_str());
@@ -57,7 +59,7 @@ impl StructuredLog {
             };
             text.extend([line, "\n"]);
         }
-        match own_exception.or(exception) {
+        match task_exception.or(last_exception) {
             Some(Exception { exc_type, exc_value }) if exc_value.is_empty() => Some(exc_type.clone()),
             Some(Exception { exc_type, exc_value }) => Some(format!("{exc_type}: {exc_value}")),
             None => last_error_line(&text).or(last_error).map(str::to_owned),
@@ -65,6 +67,7 @@ impl StructuredLog {
     }
 }
 
+/// Like [`StructuredLog::last_error`], for a log in plain text.
 pub(super) fn last_error_line(log: &str) -> Option<&str> {
     // The next entry starts with its time in brackets.
     let own_entry = log.rsplit_once(TASK_FAILURE).and_then(|(_, rest)| rest.split("\n[").next());
@@ -78,6 +81,7 @@ pub(super) fn last_error_line(log: &str) -> Option<&str> {
 /// Returns the line that names the exception of the last Python traceback in `text`.
 pub(super) fn last_exception(text: &str) -> Option<&str> {
     let (_, traceback) = text.rsplit_once(TRACEBACK_START)?;
+    // The frames are indented, and the exception is not.
     traceback.lines().find(|line| !line.is_empty() && !line.starts_with(char::is_whitespace))
 }
 

@@ -43,6 +43,8 @@ impl ListedPool {
 }
 
 impl AirflowReader {
+    /// Reads the load of every pool. A backlog takes two more requests, so only [`MAX_BACKLOGS`] are read,
+    /// and the others are unknown.
     pub(super) async fn list_pools(
         &self,
         can_run: impl Fn(&str) -> bool,
@@ -57,7 +59,7 @@ impl AirflowReader {
             other => other?,
         };
         let mut listed = Vec::from_iter(listed.into_values());
-        // A full pool that may grow needs its backlog most.
+        // Put first the fullest pools that a policy may grow. It never grows `default_pool` or a single slot.
         listed.sort_by_key(|pool| {
             let is_fixed = pool.slots <= 1 || pool.name == "default_pool";
             (is_fixed, pool.open_slots(), std::cmp::Reverse(pool.scheduled_slots))
@@ -67,6 +69,7 @@ impl AirflowReader {
         for pool in listed {
             let slots = u64::try_from(pool.slots).ok();
             let backlog = if pool.scheduled_slots <= pool.open_slots() {
+                // Every waiting task has a free slot.
                 Some(Backlog::default())
             } else if backlogs_read < MAX_BACKLOGS {
                 backlogs_read += 1;
@@ -79,6 +82,8 @@ impl AirflowReader {
         Ok(pools)
     }
 
+    /// Counts the tasks that wait because `pool` is full, and checks whether its tasks are still ending.
+    /// Returns `None` if that cannot be determined. `can_run` is false for the ID of a paused DAG.
     async fn read_backlog(
         &self,
         pool: &ListedPool,
@@ -90,16 +95,16 @@ impl AirflowReader {
         let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, 0))).await?;
         let unpaused = page.entries.iter().filter(|task| can_run(&task.dag_id));
         // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
-        let runnable = unpaused.clone().filter(|task| task.pool_slots > pool.open_slots());
-        let waiting = runnable.clone().count() as u64;
+        let blocked_by_pool = unpaused.clone().filter(|task| task.pool_slots > pool.open_slots());
+        let waiting = blocked_by_pool.clone().count() as u64;
         if waiting == 0 {
             // The tasks of paused DAGs may have crowded out the others.
             let is_known_empty = unpaused.count() > 0 || page.entries.len() >= page.total_entries;
             return Ok(is_known_empty.then(Backlog::default));
         }
-        let oldest_wait = runnable.filter_map(|task| Some(task.scheduled_when?.0)).min();
+        let oldest_wait = blocked_by_pool.filter_map(|task| Some(task.scheduled_when?.0)).min();
         let since = query_time(Backlog::moving_since(oldest_wait, now));
-        // The scheduler ends an empty task at once, and without a slot.
+        // `duration_gte` leaves out empty tasks, which the scheduler ends at once, without a slot.
         let ended = format!("{in_pool}&state=success&state=failed&duration_gte=0.01&end_date_gte={since}");
         Ok(Some(Backlog { waiting, is_moving: self.has_tasks(&ended).await? }))
     }

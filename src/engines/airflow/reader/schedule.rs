@@ -24,10 +24,12 @@ pub(super) struct KnownDueTimes {
 /// Returns the first due time after `start`. It is `None` for a timetable that is neither a cron expression nor an interval.
 pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
     if let Some(interval) = parse_interval(schedule) {
+        // Step back from the next run by as many whole intervals as stay after `start`.
         let intervals = known.next_run.since(start.plus(Millis::new(1))).as_millis() / interval.as_millis();
         return Some(known.next_run.minus(interval.times(intervals)));
     }
     let cron = parse_cron(schedule)?;
+    // The time zone is unknown, so find the UTC offsets at which the known times match the expression.
     let offsets_fitting = |time| {
         let is_due = |offset: &Offset| {
             to_local(*offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
@@ -38,6 +40,7 @@ pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixM
     };
     let offsets_now = offsets_fitting(known.next_run);
     let mut offsets_then = known.last_run.map(offsets_fitting).unwrap_or_default();
+    // One time zone's offsets differ at most by daylight saving time.
     offsets_then.retain(|then| {
         offsets_now
             .iter()
@@ -45,6 +48,7 @@ pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixM
     });
     // The last run fits no offset if the schedule has changed since.
     let offsets = if offsets_then.is_empty() { offsets_now } else { offsets_then };
+    // Take the latest candidate, so that no run counts as missed too early.
     let latest = offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()?;
     Some(latest.min(known.next_run))
 }

@@ -144,7 +144,7 @@ impl DagRun {
         self.run_after.is_none() && self.start_date.is_none() && self.state.as_deref() == Some("queued")
     }
 
-    /// Translates the run. One that lacks a queue time gets the earliest possible, so that it cannot look well by mistake.
+    /// Translates a run of Airflow 3, or of Airflow 2, which has neither `run_after` nor `queued_at`.
     pub(super) fn to_run(&self) -> Run {
         // In Airflow 2, the logical date of a scheduled run is the start of its interval, and it is due at the end.
         let covers_interval =
@@ -153,6 +153,8 @@ impl DagRun {
             Some(Time(end)) if covers_interval => end,
             Some(_) | None => self.sort_time(),
         };
+        // Without a queue time or a start, an open run gets the earliest possible time, so that it cannot
+        // look well by mistake.
         let queued = match self.queued_at.or(self.start_date) {
             Some(Time(queued)) => queued,
             None if self.run_after.is_some() => due,
@@ -169,6 +171,7 @@ impl DagRun {
 }
 
 impl Health {
+    /// Returns the components that have a status. One that has never run has none.
     pub(super) fn into_components(self) -> Vec<Component> {
         let reported = [
             ("scheduler", Some(self.scheduler)),

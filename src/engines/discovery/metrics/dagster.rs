@@ -47,9 +47,12 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
 }";
 /// The silence from which the starter pages for a daemon. Its missed ticks need no second page.
 const DEAD_DAEMON_SECONDS: u64 = 180;
+/// The key of the period whose failed runs have been counted. Dagster has one count for all pools.
+const ALL_RUNS: &str = "";
 
 impl MetricsPoller {
-    /// Fails only if the server does not respond.
+    /// Adds Dagster's metrics to `poll`. A failed query is recorded there, so this fails only if the server
+    /// does not respond.
     pub(super) async fn read_dagster(
         &mut self,
         api: &EngineClient,
@@ -75,13 +78,14 @@ impl MetricsPoller {
         Ok(())
     }
 
+    /// Adds the metrics that come from [`STATE_QUERY`]: runs, pools, stalls and daemons.
     async fn read_state(
         &mut self,
         api: &EngineClient,
         now: UnixMillis,
         poll: &mut Poll,
     ) -> Result<(), ListError> {
-        let variables = json!({ "since": seconds(self.counted_until("")), "now": seconds(now) });
+        let variables = json!({ "since": seconds(self.counted_until(ALL_RUNS)), "now": seconds(now) });
         let answer = api.call("", Some(json!({ "query": STATE_QUERY, "variables": variables }))).await?;
         let data = &answer["data"];
         // If `runsOrError` is an error, it has no count.
@@ -92,7 +96,8 @@ impl MetricsPoller {
         }
         let failed = count("failed").map(|runs| [increase("dagster.runs_failed", runs, &json!({}))]);
         if failed.is_ok() {
-            self.polled.insert(String::new(), now);
+            // Only a successful count advances the period, so the next poll makes up for a failed one.
+            self.polled.insert(ALL_RUNS.to_owned(), now);
         }
         poll.add("dagster.runs_failed", failed);
         let pools: Vec<Value> = deserialize_list(data, "/instance/concurrencyLimits")?;
@@ -109,6 +114,7 @@ impl MetricsPoller {
         for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
             let silence = self.silent_seconds(daemon, now);
             if silence >= DEAD_DAEMON_SECONDS {
+                // A dead daemon pages by itself, so the ticks that it misses must not count as failures too.
                 self.dagster_triggers.clear_due_ticks();
             }
             let labels = json!({ "daemon": daemon["daemonType"] });
@@ -123,11 +129,12 @@ impl MetricsPoller {
     }
 }
 
-/// Returns the series of all pools. The slots of `ended` runs are not in use, so their pool does not grow.
+/// Returns the series of all pools. `ended` has the IDs of runs that have ended but still hold slots. Those
+/// leaked slots count as open, so that no policy grows a pool because of them.
 fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
     let mut samples = Vec::new();
     let tags = TagLimits::new(data);
-    let mut blocking: Vec<&Value> = Vec::new();
+    let mut holders_of_contended_pools: Vec<&Value> = Vec::new();
     for pool in items(&data["instance"]["concurrencyLimits"]) {
         let name = &pool["concurrencyKey"];
         let labels = json!({ "pool": name });
@@ -136,6 +143,7 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
             Some(Vec::from_iter(runs.iter().filter(|run| needs_pool(data, run, name))))
         };
         let claimed = items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"]));
+        // Depending on the instance's settings, a slot is taken by a whole run or by a step.
         let active = if limits_runs(data) {
             own_runs("running").map(|runs| runs.len() as u64)
         } else {
@@ -143,8 +151,8 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         };
         let Some(active) = active else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
-        let with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
-        for (status, count) in [("pending", pending), ("active", with_leaks)] {
+        let active_with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
+        for (status, count) in [("pending", pending), ("active", active_with_leaks)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
         }
         // More slots do not help a run that a tag limit holds back.
@@ -152,11 +160,12 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
         let limit = pool["limit"].as_u64();
         samples.extend(limit.map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)));
+        // A leaked slot matters only in a pool that has a backlog, or no slot left.
         if backlog.unwrap_or(pending) > 0 || pool["assignedStepCount"].as_u64() >= limit {
-            blocking.extend(items(&pool["assignedStepRunIds"]));
+            holders_of_contended_pools.extend(items(&pool["assignedStepRunIds"]));
         }
     }
-    let leaks = ended.iter().filter(|run| blocking.contains(run)).count();
+    let leaks = ended.iter().filter(|run| holders_of_contended_pools.contains(run)).count();
     samples.push(gauge("dagster.ended_runs_with_slots", leaks as u64, &json!({})));
     samples
 }

@@ -40,11 +40,14 @@ const MAX_REPAIRED_ASSETS: usize = 50;
 const MAX_REPAIRED_RUNS: usize = 100;
 /// How long failures are counted again after a backfill's success, so that every job gets its turn.
 const RECOUNT_TIME: Millis = Millis::from_secs(900);
+/// A creation time that is earlier than that of any run.
+const BEFORE_ALL_RUNS: f64 = 0.0;
 const AUTOMATION_TAGS: [&str; 3] =
     ["dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"];
 
 impl MetricsPoller {
-    /// Returns the labels and the count of everything that is failing, highest first.
+    /// Updates the counts of failures in a row, and returns the labels and the count of each failing job or
+    /// asset, highest first.
     pub(super) async fn dagster_failures(
         &mut self,
         api: &EngineClient,
@@ -52,13 +55,15 @@ impl MetricsPoller {
     ) -> Result<Vec<(Value, u64)>, ListError> {
         let mut history = History { api, responses: BTreeMap::new() };
         let recent = json!({ "statuses": ["FAILURE"], "updatedAfter": seconds(now.minus(FAILURE_AGE)) });
-        let mut listed = 0;
-        let has_jobs = |run: &Run| {
-            listed += 1;
+        let mut runs_examined = 0;
+        let counts_as_failure = |run: &Run| {
+            runs_examined += 1;
             !run.jobs().is_empty()
         };
-        let failed = history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, has_jobs).await?;
-        let is_truncated = failed.len() >= RUNS_PER_PAGE || listed >= RUNS_PER_PAGE * MAX_RUN_PAGES;
+        let failed = history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, counts_as_failure).await?;
+        // The search stops after a page's worth of failures or at its page limit, so older ones may be
+        // missing.
+        let is_truncated = failed.len() >= RUNS_PER_PAGE || runs_examined >= RUNS_PER_PAGE * MAX_RUN_PAGES;
         let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.creation_time)));
         for (job, state) in self.dagster_jobs.due(failed.collect(), is_truncated, now) {
             self.dagster_jobs.record(&job, history.count_failures(&job, &state, now).await?, now);
@@ -75,6 +80,7 @@ impl MetricsPoller {
         selected.retain(|labels| is_short(&labels["asset"]) && is_short(&labels["partition"]));
         let jobs = &self.dagster_jobs;
         let known = Vec::from_iter(jobs.known().map(|job| (job.labels(), jobs.has_recovered(job))));
+        // A selected series is zero only if every known job that it matches has recovered.
         let is_healthy = |wanted: &Value| {
             // A job that is missing from a truncated list may have failed before the oldest run in it.
             let is_covered = !jobs.is_truncated() || known.iter().any(|(labels, _)| labels == wanted);
@@ -83,6 +89,7 @@ impl MetricsPoller {
                     .iter()
                     .all(|(labels, has_recovered)| *has_recovered || !sparse::has_labels(labels, wanted))
         };
+        // A series without labels keeps the metric present while nothing fails.
         let mut samples = vec![gauge(METRIC, 0, &json!({}))];
         samples.extend(sparse::samples(METRIC, counts, &selected, is_healthy));
         samples
@@ -96,36 +103,42 @@ struct History<'a> {
 }
 
 impl History<'_> {
+    /// Counts a job's failures since its last success or repair, up to [`MAX_IN_A_ROW`]. All times are the
+    /// creation times of runs, in seconds.
     async fn count_failures(
         &mut self,
         job: &DagsterJob,
         state: &JobState<f64>,
         now: UnixMillis,
     ) -> Result<usize, ListError> {
-        let recent = json!({ "statuses": ["SUCCESS"], "updatedAfter": seconds(now.minus(RECOUNT_TIME)) });
-        if !state.has_unread_failure && self.newest_runs(&recent, 1, 1, Run::is_backfill).await?.is_empty() {
-            // This runs at every poll, and Dagster cannot filter runs by asset.
+        // Only a new failure, or a backfill that repairs some partitions, needs a recount. Otherwise the
+        // count stays, or drops to zero.
+        let needs_recount = state.has_unread_failure || self.has_recent_backfill_success(now).await?;
+        if !needs_recount {
+            // Dagster cannot filter runs by asset, and this happens at every poll, so an asset gets one page.
             let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
             let repair = self.last_repair(job, state, state.newest_failed_run).await?;
             let has_recovered = self.last_success(job, repair, pages).await? > state.newest_failed_run;
             return Ok(if has_recovered { 0 } else { state.failures });
         }
-        let repair = self.last_repair(job, state, 0.0).await?;
+        let repair = self.last_repair(job, state, BEFORE_ALL_RUNS).await?;
         let success = self.last_success(job, repair, MAX_RUN_PAGES).await?;
         if success >= state.newest_failed_run {
             return Ok(0);
         }
-        let mut counted = BTreeSet::new();
+        let mut counted_occasions = BTreeSet::new();
         let mut failures = 0;
         let mut repaired = 0;
         for run in self.failures_since(job, success).await? {
             if failures == MAX_IN_A_ROW || repaired == MAX_REPAIRED_RUNS {
                 break;
             }
+            // Runs that share a launch or a date count once, because one outage fails them all.
             let occasions = run.occasions(job);
-            if !occasions.is_disjoint(&counted) {
+            if !occasions.is_disjoint(&counted_occasions) {
                 continue;
             }
+            // A manual repair restarts the count, whereas a repaired partition only excuses its own run.
             if self.is_repaired_manually(job, &run).await? {
                 break;
             }
@@ -133,28 +146,41 @@ impl History<'_> {
                 repaired += 1;
             } else {
                 failures += 1;
-                counted.extend(occasions);
+                counted_occasions.extend(occasions);
             }
         }
         Ok(failures)
     }
 
-    /// Returns the newest failed runs of `job`, from enough occasions for a full count.
+    async fn has_recent_backfill_success(&mut self, now: UnixMillis) -> Result<bool, ListError> {
+        let recent = json!({ "statuses": ["SUCCESS"], "updatedAfter": seconds(now.minus(RECOUNT_TIME)) });
+        Ok(!self.newest_runs(&recent, 1, 1, Run::is_backfill).await?.is_empty())
+    }
+
+    /// Returns the newest failed runs of `job` after `since`. It stops reading once it has enough that count
+    /// separately, but also returns those that share a launch or a date with another.
     async fn failures_since(&mut self, job: &DagsterJob, since: f64) -> Result<Vec<Run>, ListError> {
         let mut failed = Vec::new();
-        let mut seen = BTreeSet::new();
-        let is_new = |run: &Run| {
+        let mut seen_occasions = BTreeSet::new();
+        let collect_and_check_if_new = |run: &Run| {
             let is_own = run.creation_time > since && run.jobs().contains(job);
             if is_own {
                 failed.push(run.clone());
             }
-            is_own && run.occasions(job).into_iter().all(|occasion| seen.insert(occasion))
+            is_own && run.occasions(job).into_iter().all(|occasion| seen_occasions.insert(occasion))
         };
-        self.newest_runs(&job.filter("FAILURE", since), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new).await?;
+        self.newest_runs(
+            &job.filter("FAILURE", since),
+            MAX_IN_A_ROW,
+            MAX_RUN_PAGES,
+            collect_and_check_if_new,
+        )
+        .await?;
         Ok(failed)
     }
 
-    /// Only a person's repair restarts a count, or another job's regular writes would hide this one's failures.
+    /// Returns whether a person's runs have since written the assets that `failed` left out. Automatic runs
+    /// do not count, or another job's regular writes would hide this one's failures.
     async fn is_repaired_manually(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
         let Subject::Job { name, .. } = &job.subject else { return Ok(false) };
         Ok(self.repair_time(job, failed, |writer| is_manual_repair(writer, name)).await?.is_some())
@@ -162,19 +188,20 @@ impl History<'_> {
 
     /// Returns whether the count of the run's own partition has restarted since it failed.
     async fn is_partition_repaired(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
+        // This count is for a single partition already, so its successes have been taken into account.
         if job.partition().is_some() {
             return Ok(false);
         }
         let Some(name) = failed.partition() else { return Ok(false) };
-        let own = job.with_partition(name);
+        let of_partition = job.with_partition(name);
         // The run may have written this asset itself, and failed for another.
-        if let Subject::Asset(path) = &own.subject
-            && self.last_write(&own, path).await? >= failed.creation_time
+        if let Subject::Asset(path) = &of_partition.subject
+            && self.last_write(&of_partition, path).await? >= failed.creation_time
         {
             return Ok(true);
         }
-        Ok(self.is_repaired_manually(&own, failed).await?
-            || self.last_success(&own, failed.creation_time, 1).await? > failed.creation_time)
+        Ok(self.is_repaired_manually(&of_partition, failed).await?
+            || self.last_success(&of_partition, failed.creation_time, 1).await? > failed.creation_time)
     }
 
     /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
@@ -189,9 +216,11 @@ impl History<'_> {
         Ok(succeeded.first().map_or(written, |run| run.creation_time.max(written)))
     }
 
-    /// Returns the creation time of the last run that materialized an asset, and then succeeded or failed for another asset.
+    /// Returns the creation time of the last run that really wrote the asset at `path`, or
+    /// [`BEFORE_ALL_RUNS`].
     async fn last_write(&mut self, job: &DagsterJob, path: &[String]) -> Result<f64, ListError> {
         let events = self.writes(job, path, job.partition()).await?;
+        // A failed run counts if it failed for another asset. If it wrote all of them, a check has failed.
         for run in events.iter().map(|event| &event["runOrError"]) {
             if run["status"] == "SUCCESS"
                 || (run["status"] == "FAILURE" && !self.unwritten_assets(&run["id"]).await?.is_empty())
@@ -199,10 +228,11 @@ impl History<'_> {
                 return deserialize_field(run, "/creationTime");
             }
         }
-        Ok(0.0)
+        Ok(BEFORE_ALL_RUNS)
     }
 
-    /// Returns the time from which successful runs wrote all assets that the job's last failure left out, or `since` if that is later.
+    /// Returns when later successful runs wrote the assets that the job's newest failure left out, or `since`
+    /// if they have not. Only a job is repaired in this way, not an asset or a check.
     async fn last_repair(
         &mut self,
         job: &DagsterJob,
@@ -212,13 +242,15 @@ impl History<'_> {
         if !matches!(job.subject, Subject::Job { .. }) {
             return Ok(since);
         }
+        // Start a second early, so that the newest failed run itself is included.
         let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
         let failed = self.newest_runs(&filter, 1, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
         let Some(failed) = failed.first() else { return Ok(since) };
         Ok(self.repair_time(job, failed, |_| true).await?.unwrap_or(since))
     }
 
-    /// Returns the time from which later successful runs that `keep` accepts wrote all assets that `failed` left out.
+    /// Checks whether later successful runs that `keep` accepts have written every asset that `failed` left
+    /// out. If so, returns the creation time of the oldest of those runs.
     async fn repair_time(
         &mut self,
         job: &DagsterJob,
@@ -226,10 +258,11 @@ impl History<'_> {
         mut keep: impl FnMut(&Value) -> bool,
     ) -> Result<Option<f64>, ListError> {
         let missing = self.unwritten_assets(&json!(failed.id)).await?;
+        // Each asset costs a request, so a repair of very many is not detected.
         if missing.is_empty() || missing.len() > MAX_REPAIRED_ASSETS {
             return Ok(None);
         }
-        let mut repaired = f64::INFINITY;
+        let mut oldest_repair = f64::INFINITY;
         for asset in missing {
             let path: Vec<String> = deserialize_field(&asset, "/path")?;
             let events = self.writes(job, &path, failed.partition()).await?;
@@ -237,14 +270,18 @@ impl History<'_> {
                 .iter()
                 .map(|event| &event["runOrError"])
                 .find(|run| run["status"] == "SUCCESS" && keep(run));
-            repaired = repaired.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or_default());
-            if repaired <= failed.creation_time {
+            oldest_repair =
+                oldest_repair.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or_default());
+            // This asset has not been written since the failure. Without any success, its time is zero.
+            if oldest_repair <= failed.creation_time {
                 return Ok(None);
             }
         }
-        Ok(Some(repaired))
+        Ok(Some(oldest_repair))
     }
 
+    /// Returns the newest materializations of the asset at `path` that count for `job`, in `partition` if
+    /// given.
     async fn writes(
         &mut self,
         job: &DagsterJob,
@@ -257,6 +294,7 @@ impl History<'_> {
             events = self.materializations(path, None).await?;
             events.retain(|event| event["partition"].is_null());
         }
+        // For a count over many partitions, ignore the writes of backfills and of other dimension values.
         if job.partition().is_none() {
             events.retain(|event| {
                 event["partition"].is_null()
@@ -280,6 +318,7 @@ impl History<'_> {
     /// Returns the assets that a run was to materialize and did not. There are none if only a check failed.
     async fn unwritten_assets(&mut self, run: &Value) -> Result<Vec<Value>, ListError> {
         let run = &self.query(WRITTEN_QUERY, json!({ "run": run })).await?["runOrError"];
+        // A run without a selection has all assets of its execution plan.
         let planned = if run["assetSelection"].is_null() {
             &run["executionPlan"]["assetKeys"]
         } else {
@@ -304,6 +343,7 @@ impl History<'_> {
             let variables = json!({ "filter": filter, "cursor": cursor, "limit": RUNS_PER_PAGE });
             let page: Vec<Run> =
                 deserialize_list(self.query(RUNS_QUERY, variables).await?, "/runsOrError/results")?;
+            // Only a full page can have a successor.
             cursor = page.get(RUNS_PER_PAGE - 1).map(|last| last.id.clone());
             found.extend(page.into_iter().filter(&mut keep));
             if cursor.is_none() || found.len() >= wanted {
@@ -313,8 +353,9 @@ impl History<'_> {
         Ok(found)
     }
 
+    /// Returns the data of a GraphQL query, from this poll's cache if it was sent before.
     async fn query(&mut self, query: &str, variables: Value) -> Result<&Value, ListError> {
-        // Each query has its own variable names.
+        // The variables are enough as a key, because each query has its own variable names.
         let key = variables.to_string();
         if !self.responses.contains_key(&key) {
             let mut response =

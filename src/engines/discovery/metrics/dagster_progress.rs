@@ -67,6 +67,8 @@ impl RunProgress {
         Self { logs: BTreeMap::new(), busy_at: now, clocks: BTreeMap::new(), polled_at: UnixMillis::ZERO }
     }
 
+    /// Returns the longest time for which waiting work has been stuck behind one limit. A run that holds the
+    /// limit and still logs events counts as progress, so its log is read one page further in each poll.
     pub(super) async fn stalled_seconds(
         &mut self,
         api: &EngineClient,
@@ -74,10 +76,10 @@ impl RunProgress {
         now: UnixMillis,
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
-        let Some((since, quietest)) = self.longest_stall(data, now)? else { return Ok(0) };
-        let Some(id) = quietest else { return Ok(seconds_since(since, now)) };
+        let Some((last_progress, quietest_holder)) = self.longest_stall(data, now)? else { return Ok(0) };
+        let Some(id) = quietest_holder else { return Ok(seconds_since(last_progress, now)) };
         let Some(position) = self.logs.get_mut(id) else {
-            return Ok(seconds_since(since, now));
+            return Ok(seconds_since(last_progress, now));
         };
         let request = json!({ "query": EVENTS_QUERY, "variables": { "id": id, "after": position.cursor } });
         let answer = api.call("", Some(request)).await?;
@@ -86,10 +88,12 @@ impl RunProgress {
         let times_ms =
             items(&page["events"]).filter_map(|event| event["timestamp"].as_str()?.parse::<f64>().ok());
         position.time = times_ms.map(|time| time / 1_000.0).fold(position.time, f64::max);
-        Ok(if page["hasMore"] == true { 0 } else { seconds_since(since.max(position.time), now) })
+        // Until the end of the log has been read, the run may have newer events.
+        Ok(if page["hasMore"] == true { 0 } else { seconds_since(last_progress.max(position.time), now) })
     }
 
-    /// Updates the clocks. Returns the last known progress of the limit where that is oldest, and its quietest run.
+    /// Updates since when work has waited for each limit. For the limit with the oldest progress, returns the
+    /// time of that progress, and the ID of its run that has logged nothing for longest.
     fn longest_stall<'a>(
         &mut self,
         data: &'a Value,
@@ -98,17 +102,23 @@ impl RunProgress {
         let queued: Vec<Value> = deserialize_list(data, "/queued/results")?;
         // A large backfill pushes waiting runs out of the list.
         let is_truncated = data["queued"]["count"].as_u64() > Some(queued.len() as u64);
-        let known = std::mem::take(&mut self.clocks);
+        let previous_clocks = std::mem::take(&mut self.clocks);
         let mut stalls = Vec::new();
         for (name, limit) in read_limits(data, &queued) {
-            let oldest =
+            // A new wait counts only from the previous poll: until then, that work waited for something else.
+            let oldest_wait =
                 limit.waits.iter().copied().reduce(f64::min).map(|time| time.max(seconds(self.polled_at)));
-            let may_have_waiting_work = oldest.is_some() || is_truncated;
-            let clock = if may_have_waiting_work { known.get(&name).copied() } else { None };
-            let Some(since) = clock.or(oldest).map(|time| time.max(limit.last_start)) else { continue };
+            // The clock keeps running while anything waits, and restarts when a run starts under the limit.
+            let may_have_waiting_work = oldest_wait.is_some() || is_truncated;
+            let previous_clock =
+                if may_have_waiting_work { previous_clocks.get(&name).copied() } else { None };
+            let Some(since) = previous_clock.or(oldest_wait).map(|time| time.max(limit.last_start)) else {
+                continue;
+            };
             self.clocks.insert(name, since);
             let logs = limit.holders.into_iter().filter_map(|id| self.logs.get(id).map(|log| (log.time, id)));
             let quietest = logs.min_by(|(left, _), (right, _)| left.total_cmp(right));
+            // If no run holds the limit, the last activity is when any run was in progress.
             let active_at = quietest.map_or(seconds(self.busy_at), |(time, _)| time);
             stalls.push((since.max(active_at), quietest.map(|(_, id)| id)));
         }
@@ -116,6 +126,7 @@ impl RunProgress {
         Ok(stalls.into_iter().min_by(|(left, _), (right, _)| left.total_cmp(right)))
     }
 
+    /// Keeps a log position for each run in progress, and forgets those of the others.
     fn track_runs(&mut self, data: &Value, now: UnixMillis) -> Result<(), ListError> {
         let running: Vec<Value> = deserialize_list(data, "/running/results")?;
         // A run that only waits for a slot has nothing to log.
@@ -140,7 +151,8 @@ fn pool_steps(data: &Value) -> impl Iterator<Item = &Value> {
     items(&data["instance"]["concurrencyLimits"]).flat_map(|pool| items(&pool["pendingSteps"]))
 }
 
-/// Returns what occupies each limit, and what waits for it. A limit of zero holds work back on purpose.
+/// Returns what occupies each pool, tag limit and the run queue, and what waits for it. Work behind a limit
+/// of zero does not count as waiting, because it is held back on purpose.
 fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Limit<'a>> {
     let tags = TagLimits::new(data);
     let mut limits = BTreeMap::<LimitName, Limit<'a>>::new();
@@ -164,11 +176,13 @@ fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Lim
         }
     }
     for run in queued {
-        let mut full = run_limits(data, &tags, run);
-        if full.iter().any(|(_, size)| *size == 0) {
+        let applicable = run_limits(data, &tags, run);
+        if applicable.iter().any(|(_, size)| *size == 0) {
             continue;
         }
+        let mut full = applicable;
         full.retain(|(name, size)| limits.get(name).is_some_and(|limit| limit.holders.len() as u64 >= *size));
+        // A run that no full limit explains waits for the run queue itself.
         let otherwise = full.is_empty().then_some(LimitName::RunQueue);
         for name in full.into_iter().map(|(name, _)| name).chain(otherwise) {
             limits.entry(name).or_default().waits.extend(run["creationTime"].as_f64());

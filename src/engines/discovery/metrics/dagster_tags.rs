@@ -23,6 +23,7 @@ impl TagLimits {
     pub(super) fn of_run(&self, run: &Value) -> Vec<(String, u64)> {
         let limits = self.rules.iter().enumerate().filter_map(|(index, rule)| {
             let value = items(&run["tags"]).find(|tag| tag["key"] == rule["key"])?["value"].as_str()?;
+            // A rule limits each value of its tag separately, all values together, or one given value.
             let group = if rule["value"]["applyLimitPerUniqueValue"] == true { value } else { "" };
             let applies = rule["value"].as_str().is_none_or(|wanted| wanted == value);
             applies.then_some((format!("tag {index} {group}"), rule["limit"].as_u64()?))

@@ -42,7 +42,8 @@ impl FailingTriggers {
         Self { count: None, due: BTreeMap::new(), reading: None, started_at: UnixMillis::ZERO }
     }
 
-    /// Returns the result of the newest read, and starts another one if it is due.
+    /// Returns the gauge from the newest finished read, or `None` before the first. A read takes seconds, so
+    /// it runs in the background, and this starts the next one when it is due.
     pub(super) async fn sample(
         &mut self,
         api: &EngineClient,
@@ -66,18 +67,21 @@ impl FailingTriggers {
         self.due.clear();
     }
 
+    /// Counts the running schedules and sensors whose last ticks failed, or whose next tick is overdue.
     fn count_failing(&mut self, triggers: &[Value], now: UnixMillis) -> usize {
-        let known = std::mem::take(&mut self.due);
+        let previous_due_times = std::mem::take(&mut self.due);
         let mut count = 0;
         for trigger in triggers.iter().filter(|trigger| trigger["state"]["status"] == "RUNNING") {
-            let newest = trigger["state"]["ticks"][0]["timestamp"].as_f64();
+            let newest_tick = trigger["state"]["ticks"][0]["timestamp"].as_f64();
             let timetable = ["id", "cronSchedule", "executionTimezone", "minIntervalSeconds"]
                 .map(|field| &trigger[field]);
-            let key = json!([timetable, newest]).to_string();
-            let due = known
+            // Dagster reports only future ticks, so a due time is remembered until a new tick or a changed
+            // timetable changes this key.
+            let key = json!([timetable, newest_tick]).to_string();
+            let due = previous_due_times
                 .get(&key)
                 .copied()
-                .filter(|due| Some(*due) > newest)
+                .filter(|due| Some(*due) > newest_tick)
                 .or_else(|| next_tick(trigger, now));
             if let Some(due) = due {
                 self.due.insert(key, due);
@@ -89,6 +93,7 @@ impl FailingTriggers {
     }
 }
 
+/// Returns when a sensor or a schedule should tick next, in seconds, or `None` if no tick is expected.
 fn next_tick(trigger: &Value, now: UnixMillis) -> Option<f64> {
     // A sensor of declarative automation has no ticks while it has nothing to evaluate.
     if trigger["sensorType"] == "AUTO_MATERIALIZE" {

@@ -36,9 +36,9 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         Self { jobs: BTreeMap::new(), is_truncated: false }
     }
 
-    /// Returns the jobs whose runs must be read now.
-    ///
-    /// `failed` has each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` says that it lacks older ones.
+    /// Updates the tracked jobs from the recent failures, and returns those whose runs this poll should read.
+    /// `failed` has each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` means that it
+    /// lacks older ones.
     pub(super) fn due(
         &mut self,
         failed: Vec<(Job, Run)>,
@@ -46,16 +46,19 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         now: UnixMillis,
     ) -> Vec<(Job, JobState<Run>)> {
         self.is_truncated = is_truncated;
-        let mut newest = BTreeMap::new();
+        let mut newest_and_count = BTreeMap::new();
         for (job, run) in failed {
-            let (_, failed_runs) = newest.entry(job).or_insert((run, 0));
+            let (_, failed_runs) = newest_and_count.entry(job).or_insert((run, 0));
             *failed_runs += 1;
         }
+        // A job that is missing from a truncated list may still be failing, so it is kept until it is too
+        // old.
         self.jobs.retain(|job, state| {
-            newest.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
+            newest_and_count.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
         });
-        for (job, (run, failed_runs)) in newest {
+        for (job, (run, failed_runs)) in newest_and_count {
             let known = self.jobs.get(&job);
+            // Runs overlap, so a new failure may show only in the number of failed runs.
             if known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs) {
                 let failures = known.map_or(0, |state| state.failures);
                 let read_at = known.map(|state| state.read_at).unwrap_or_default();
@@ -74,7 +77,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         let mut due = Vec::from_iter(self.jobs.iter().filter(|(_, state)| {
             state.has_unread_failure || state.has_ignored_failure || state.failures > 0
         }));
-        // Of the jobs that have failed again, those closest to a page are first.
+        // Jobs that have failed again come first, those closest to a page ahead. The others take turns.
         due.sort_by_key(|(_, state)| {
             (Reverse(if state.has_unread_failure { state.failures } else { 0 }), state.read_at)
         });

@@ -43,7 +43,8 @@ const LATE_AFTER: Millis = Millis::from_secs(15);
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
 
 impl MetricsPoller {
-    /// Fails only if the server does not respond.
+    /// Adds Prefect's metrics to `poll`. A failed query is recorded there, so this fails only if the server
+    /// does not respond.
     pub(super) async fn read_prefect(
         &mut self,
         api: &EngineClient,
@@ -79,17 +80,18 @@ impl MetricsPoller {
             reads.push(async move { (read_pool(api, &name, &pool, since, now).await, name) });
         }
         let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
-        let mut unanswered = 0;
+        let mut unanswered_in_a_row = 0;
         while let Some((read, name)) = reads.next().await {
             match read {
                 Ok(read) => {
                     poll.samples.extend(read);
-                    unanswered = 0;
+                    unanswered_in_a_row = 0;
                     self.polled.insert(name, now);
                 }
                 Err(error) => {
-                    unanswered = if is_unanswered(&error) { unanswered + 1 } else { 0 };
-                    if unanswered == MAX_UNANSWERED {
+                    unanswered_in_a_row = if is_unanswered(&error) { unanswered_in_a_row + 1 } else { 0 };
+                    // The server is down, and each further pool would wait for its own timeout.
+                    if unanswered_in_a_row == MAX_UNANSWERED {
                         return Err(error);
                     }
                     poll.add_error(&format!("the work pool {name:?}"), POOL_METRICS, &error);
@@ -99,6 +101,7 @@ impl MetricsPoller {
         Ok(pools)
     }
 
+    /// Returns the samples of each deployment's failures in a row. Failures that a pause covers do not count.
     async fn prefect_failures(
         &mut self,
         api: &EngineClient,
@@ -106,10 +109,11 @@ impl MetricsPoller {
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
         let (mut failed, is_truncated) = list_recent_failures(api, now).await?;
-        // The lists can be truncated, so a deployment that a policy selects is read as if it had one.
+        // The list of failures can be truncated, so each deployment that a policy selects gets a placeholder
+        // failure without a run ID, which makes it due for a read.
         let selected = sparse::selected_labels(selectors, FAILURES_METRIC, &["deployment"]);
-        let named = find_selected_deployments(api, &selected).await?;
-        for deployment in &named {
+        let selected_deployments = find_selected_deployments(api, &selected).await?;
+        for deployment in &selected_deployments {
             failed.push((deserialize_field(deployment, "/id")?, String::new()));
         }
         let due = self.prefect_deployments.due(failed, is_truncated, now);
@@ -117,32 +121,42 @@ impl MetricsPoller {
         let deployments = find_deployments(api, &ids).await?;
         for (id, _) in due {
             let runs = last_ended_runs(api, &id).await?;
-            let (ignored, failures): (Vec<&Value>, Vec<&Value>) = runs
+            let (covered_by_pause, failures): (Vec<&Value>, Vec<&Value>) = runs
                 .iter()
                 .take_while(|run| run["state_type"] != "COMPLETED")
-                .partition(|run| is_ignored(run, &run["created"], &deployments));
+                .partition(|run| is_covered_by_pause(run, &run["created"], &deployments));
             let is_old = |run: &&Value| {
                 parse_time(&run["state"]["timestamp"]).is_some_and(|time| now.since(time) > FAILURE_AGE)
             };
+            // The count expires once its newest failure is old.
             let count = if failures.iter().all(is_old) { 0 } else { failures.len() };
             self.prefect_deployments.record(&id, count, now);
-            if !ignored.iter().all(is_old) {
+            // These count again after a resume, so the deployment must stay due for reads.
+            if !covered_by_pause.iter().all(is_old) {
                 self.prefect_deployments.record_ignored_failure(&id);
             }
         }
+        // Label each count with its deployment's name.
         let counts = self.prefect_deployments.counts();
         let ids = Vec::from_iter(counts.iter().take(RUNS_PER_PAGE).map(|(id, _)| *id));
         let deployments = find_deployments(api, &ids).await?;
         let labelled = Vec::from_iter(counts.into_iter().filter_map(|(id, count)| {
-            let deployment = deployments.iter().chain(&named).find(|deployment| deployment["id"] == **id)?;
+            let deployment = deployments
+                .iter()
+                .chain(&selected_deployments)
+                .find(|deployment| deployment["id"] == **id)?;
             Some((json!({ "deployment": deployment["name"] }), count))
         }));
         let has_recovered = |deployment: &Value| {
             deserialize_field(deployment, "/id").is_ok_and(|id| self.prefect_deployments.has_recovered(&id))
         };
         let is_healthy = |labels: &Value| {
-            named.iter().filter(|deployment| deployment["name"] == labels["deployment"]).all(has_recovered)
+            selected_deployments
+                .iter()
+                .filter(|deployment| deployment["name"] == labels["deployment"])
+                .all(has_recovered)
         };
+        // A series without labels keeps the metric present while nothing fails.
         let mut samples = vec![gauge(FAILURES_METRIC, 0, &json!({}))];
         samples.extend(sparse::samples(FAILURES_METRIC, &labelled, &selected, is_healthy));
         Ok(samples)
@@ -156,7 +170,8 @@ async fn list_recent_failures(
 ) -> Result<(Vec<(String, String)>, bool), ListError> {
     let mut failed = Vec::new();
     let mut is_truncated = false;
-    // A run that crashes before it starts may have no end time, and one may fail long after it was due.
+    // Search by both times: a run that crashes early may have no end time, and one may fail long after it was
+    // due.
     for (time, sort) in [("end_time", "END_TIME_DESC"), ("expected_start_time", "EXPECTED_START_TIME_DESC")] {
         let recent = json!({
             "state": { "type": { "any_": FAILED } },
@@ -178,6 +193,7 @@ async fn list_recent_failures(
 async fn find_selected_deployments(api: &EngineClient, selected: &[Value]) -> Result<Vec<Value>, ListError> {
     let names = Vec::from_iter(selected.iter().map(|labels| &labels["deployment"]));
     let mut found = Vec::new();
+    // No policy selects a deployment, so no request is needed.
     if names.is_empty() {
         return Ok(found);
     }
@@ -199,7 +215,7 @@ async fn find_selected_deployments(api: &EngineClient, selected: &[Value]) -> Re
 ///
 /// A pause stops only the schedules, so runs that are requested later still count. Prefect does not store the time of a
 /// pause, but sets `updated`.
-fn is_ignored(run: &Value, due: &Value, deployments: &[Value]) -> bool {
+fn is_covered_by_pause(run: &Value, due: &Value, deployments: &[Value]) -> bool {
     let requested = parse_time(&run["created"]).max(parse_time(due));
     let is_automatic = run["auto_scheduled"] == true && run["state_name"] != "AwaitingRetry";
     deployments.iter().any(|deployment| {
@@ -235,6 +251,7 @@ async fn list_deployments(api: &EngineClient, filter: Value) -> Result<Vec<Value
 /// Returns a deployment's runs by the time of their final state, newest first. Prefect cannot sort by that time.
 async fn last_ended_runs(api: &EngineClient, deployment: &str) -> Result<Vec<Value>, ListError> {
     let mut runs = Vec::new();
+    // A run that crashed before it started has no end time, so those need a query of their own.
     for (is_null, sort) in [(false, "END_TIME_DESC"), (true, "EXPECTED_START_TIME_DESC")] {
         let ended = json!({
             "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
@@ -247,6 +264,7 @@ async fn last_ended_runs(api: &EngineClient, deployment: &str) -> Result<Vec<Val
     Ok(runs)
 }
 
+/// Returns the samples of one work pool. Failed runs are counted from `since` until `now`.
 async fn read_pool(
     api: &EngineClient,
     name: &str,
@@ -259,9 +277,11 @@ async fn read_pool(
     let failed =
         count_runs(api, name, json!({ "state": { "type": { "any_": FAILED } }, "end_time": ended })).await?;
     let mut samples = vec![increase("prefect.flow_runs_failed", failed, &labels)];
-    // A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
+    // Filter by the state's type, which covers several names. A run that cannot be launched stays
+    // `Submitting`.
     let pending = count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING"] } } })).await?;
     let running = count_runs(api, name, json!({ "state": { "type": { "any_": ["RUNNING"] } } })).await?;
+    // A paused pool holds its runs back on purpose.
     let late = if pool["is_paused"] == true { 0 } else { count_late_runs(api, name, now).await? };
     for (state, runs) in [("Pending", pending), ("Running", running), ("Late", late)] {
         samples.push(gauge("prefect.flow_runs", runs, &json!({ "work_pool": name, "state": state })));
@@ -291,10 +311,12 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
         "state": { "type": { "any_": ["SCHEDULED"] } },
         "next_scheduled_start_time": { "before_": format_time(now.minus(LATE_AFTER)) },
     });
+    // Usually nothing is late, which saves all further requests.
     if count_runs(api, pool, late.clone()).await? == 0 {
         return Ok(0);
     }
     let mut filter = json!({ "work_pools": { "name": { "any_": [pool] } } });
+    // Exclude the runs that wait for a retry in their own process, because they need no slot.
     let mut retried = late.clone();
     retried["state"]["name"] = json!({ "any_": ["AwaitingRetry"] });
     let retries = list_runs(api, &filter, &retried, "NEXT_SCHEDULED_START_TIME_ASC", RUNS_PER_PAGE).await?;
@@ -303,15 +325,15 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
     late["id"] = json!({ "not_any_": in_process });
     filter["flow_runs"] = late.clone();
     let deployments = list_deployments(api, filter.clone()).await?;
-    let all = count_within_limits(api, filter, &deployments).await?;
+    let within_deployment_limits = count_within_limits(api, filter, &deployments).await?;
     let queues = api
         .list_prefect_items::<Value>(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool)))
         .await?;
-    let mut held = 0;
+    let mut held_by_queues = 0;
     for queue in &queues {
-        held += count_held_runs(api, queue, &late, &deployments).await?;
+        held_by_queues += count_held_runs(api, queue, &late, &deployments).await?;
     }
-    Ok(all.saturating_sub(held))
+    Ok(within_deployment_limits.saturating_sub(held_by_queues))
 }
 
 /// Counts the late runs that exceed a queue's free slots. A paused queue has no slots.
@@ -348,8 +370,10 @@ async fn count_within_limits(
         let limit: u64 = deserialize_field(slots, "/limit")?;
         let free = limit.saturating_sub(deserialize_field(slots, "/active_slots")?);
         filter["flow_runs"]["deployment_id"] = json!({ "any_": [deployment["id"]] });
-        let own: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
-        runs = runs.saturating_sub(own.saturating_sub(free));
+        let of_deployment: u64 =
+            deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
+        // Subtract the runs for which this deployment has no free slot.
+        runs = runs.saturating_sub(of_deployment.saturating_sub(free));
     }
     Ok(runs)
 }
@@ -364,6 +388,8 @@ async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, 
     deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")
 }
 
+/// Returns one page of the flow runs that match the filter `runs`. `scope` has the request's other fields,
+/// such as a filter on deployments, and may be empty.
 async fn list_runs(
     api: &EngineClient,
     scope: &Value,

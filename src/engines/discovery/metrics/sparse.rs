@@ -30,9 +30,9 @@ pub(super) fn has_labels(labels: &Value, wanted: &Value) -> bool {
     wanted.as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
 }
 
-/// Returns the highest values of `found`, which is sorted highest first, and a value for each of `selected`.
-///
-/// `is_healthy` returns whether the absence of some labels from `found` proves a zero. It does not if a list was cut.
+/// Returns gauges for the highest values of `found`, which is sorted highest first, and for each of
+/// `selected`. A selected series that is not in `found` is sent as zero if `is_healthy` confirms that, and
+/// is omitted otherwise.
 pub(super) fn samples(
     metric: &str,
     found: &[(Value, u64)],
@@ -41,7 +41,7 @@ pub(super) fn samples(
 ) -> Vec<Value> {
     let mut sent: Vec<(&Value, u64)> = Vec::new();
     for (labels, value) in found {
-        // Two jobs can share a name.
+        // Two jobs can share a name, and then only the higher value is sent.
         if sent.len() < MAX_UNSELECTED && sent.iter().all(|(other, _)| *other != labels) {
             sent.push((labels, *value));
         }

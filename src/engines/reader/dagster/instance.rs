@@ -56,6 +56,8 @@ struct Pool {
 }
 
 impl DagsterReader {
+    /// Returns the health of the required daemons that start runs. It goes by their heartbeats, because
+    /// Dagster reports a dead daemon as healthy for half an hour.
     pub(super) async fn list_daemons(&self, now: UnixMillis) -> Result<Vec<Component>, RequestError> {
         let query = "{ instance { health: daemonHealth {
             daemons: allDaemonStatuses { kind: daemonType required heartbeat: lastHeartbeatTime } } } }";
@@ -80,7 +82,8 @@ impl DagsterReader {
         Ok(required.filter_map(to_component).collect())
     }
 
-    /// By default, Dagster never frees the slots of a run that was killed.
+    /// Returns the ended runs that still hold a pool's slots, each with the command that frees them. By
+    /// default, Dagster never frees the slots of a run that was killed.
     pub(super) async fn list_held_slots(&self, now: UnixMillis) -> Result<Vec<Blocker>, RequestError> {
         let query =
             "{ instance { pools: concurrencyLimits { name: concurrencyKey runs: assignedStepRunIds } } }";
@@ -88,7 +91,7 @@ impl DagsterReader {
         let mut holders =
             BTreeMap::from_iter(pools.iter().flat_map(|pool| pool.runs.iter().map(|run| (run, &pool.name))));
         let attempts = self.find_attempts(&Vec::from_iter(holders.keys().copied())).await?;
-        // A run that has been deleted is dead too.
+        // Remove the runs that are open or have only just ended. A deleted run has no attempt, so it remains.
         for attempt in &attempts {
             let may_hold_slots = attempt.ended().is_none_or(|ended| now.since(ended) < RELEASE_TIME);
             if may_hold_slots {

@@ -59,21 +59,25 @@ struct Step {
 }
 
 impl DagsterReader {
+    /// Reads the load of every pool. If a pool's steps do not show that its backlog is moving, a second query
+    /// looks for runs that have recently ended in it.
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let Load { limits, queue } = self.query(LOAD_QUERY, json!({})).await?;
         let mut loads = Vec::from_iter(limits.concurrency_limits.iter().map(|pool| pool.load(&queue, now)));
-        let Some(earliest) = loads.iter().filter_map(|(_, since)| *since).min() else {
+        let Some(earliest) = loads.iter().filter_map(|(_, must_end_after)| *must_end_after).min() else {
             return Ok(loads.into_iter().map(|(load, _)| load).collect());
         };
         let data: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
-        for ((load, since), pool) in loads.iter_mut().zip(&limits.concurrency_limits) {
-            let Some((backlog, since)) = load.backlog.as_mut().zip(*since) else { continue };
+        for ((load, must_end_after), pool) in loads.iter_mut().zip(&limits.concurrency_limits) {
+            let Some((backlog, must_end_after)) = load.backlog.as_mut().zip(*must_end_after) else {
+                continue;
+            };
             backlog.is_moving = runs(&data, "ended").any(|run| {
                 let mut pools = run["allPools"].as_array().into_iter().flatten();
                 // A run that was killed has ended without freeing its slot.
                 pools.any(|name| *name == load.name)
                     && !pool.assigned_step_run_ids.contains(&run["runId"])
-                    && run["endTime"].as_f64().is_some_and(|ended| from_seconds(ended) > since)
+                    && run["endTime"].as_f64().is_some_and(|ended| from_seconds(ended) > must_end_after)
             });
         }
         Ok(loads.into_iter().map(|(load, _)| load).collect())
@@ -81,7 +85,8 @@ impl DagsterReader {
 }
 
 impl Pool {
-    /// Returns the load. If its steps do not show that it is moving, also returns after when a run must have ended.
+    /// Returns the pool's load. If work waits and no step shows progress, it also returns the time after
+    /// which a run must have ended for the backlog to count as moving.
     fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, Option<UnixMillis>) {
         let name = json!(self.concurrency_key);
         let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
@@ -102,6 +107,7 @@ impl Pool {
         let waits = waiting_steps.map(|step| step.enqueued_timestamp);
         let waits = waits.chain(own_runs("queued").filter_map(|run| run["creationTime"].as_f64()));
         let since = Backlog::moving_since(waits.map(from_seconds).min(), now);
+        // A step that got its slot only after a wait has taken it from a step that ended.
         backlog.is_moving = self.pending_steps.iter().any(|step| {
             let earliest = since.max(from_seconds(step.enqueued_timestamp).plus(MIN_WAIT));
             step.assigned_timestamp.is_some_and(|assigned| from_seconds(assigned) > earliest)

@@ -95,11 +95,14 @@ impl DagsterReader {
         Ok(found)
     }
 
+    /// Reads the runs that a pipeline's schedule or sensor has started, and the newest manual runs of its
+    /// job.
     pub(super) async fn read_runs(
         &self,
         pipeline: &Definition,
         since: Option<UnixMillis>,
     ) -> Result<History, RequestError> {
+        // Missed runs would go unnoticed if an active schedule cannot be evaluated.
         if let DueTimes::SinceLastRun { timetables, .. } = &pipeline.due_times
             && timetables.is_empty()
             && !pipeline.is_paused
@@ -108,23 +111,29 @@ impl DagsterReader {
         }
         let names = Names::of(pipeline);
         let mut pages = TriggeredRuns { reader: self, names, tick_times: BTreeMap::new() };
-        let (history, mut attempts) = read_history(&pages, pipeline, None, since).await?;
+        let known_runs = None;
+        let (history, mut attempts) = read_history(&pages, pipeline, known_runs, since).await?;
+        // A manual run can repair the pipeline, except in the job of all assets, where it may have other
+        // assets.
         if names.job != ALL_ASSETS_JOB {
             let of_job = json!({ "pipelineName": names.job, "tags": [repository_tag(names)] });
             let newest = self.list_attempts(&of_job, None);
             attempts.extend(newest.await?.into_iter().filter(|attempt| attempt.trigger_name().is_none()));
         }
+        // A retry takes its trigger and due time from its first attempt, which may be older than these pages.
         let seen = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
         let roots = BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
         let first_attempts = self.find_attempts(&Vec::from_iter(roots.difference(&seen).copied())).await?;
         attempts.extend(first_attempts);
+        // A scheduled run was due at its tick, not at its creation.
         if names.is_schedule {
             pages.read_tick_times(attempts.len()).await?;
         }
         Ok(History { runs: pages.to_runs(&attempts), ..history })
     }
 
-    /// A new run needs its tick, and a retry its first attempt, so only a new state of a known run is applied directly.
+    /// Returns the known runs that have ended since `since`. A pipeline with a new run or a retry is marked
+    /// as stale instead, because those need their tick or their first attempt.
     pub(super) async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -137,13 +146,15 @@ impl DagsterReader {
         }
         let attempts = self.list_all_attempts(&json!({ "updatedAfter": to_seconds(since) })).await?;
         let mut changes = Changes::default();
-        let mut seen = BTreeSet::new();
-        for attempt in attempts.iter().filter(|attempt| seen.insert(attempt.root())) {
+        let mut seen_runs = BTreeSet::new();
+        // The list is newest first, so this takes only each run's latest attempt.
+        for attempt in attempts.iter().filter(|attempt| seen_runs.insert(attempt.root())) {
             let Some(Origin { location, repository }) = &attempt.origin else { continue };
             for Known { pipeline, runs } in
                 by_job.get(&[&**location, repository, &attempt.job_name]).into_iter().flatten()
             {
                 let names = Names::of(pipeline);
+                // A manual run belongs to every pipeline of its job, except in the job of all assets.
                 let is_own =
                     attempt.trigger_name().map_or(names.job != ALL_ASSETS_JOB, |name| name == names.trigger);
                 match runs.iter().find(|run| run.id == attempt.root()) {
@@ -173,17 +184,18 @@ impl DagsterReader {
         Err(RequestError::TooManyPages(MAX_PAGES))
     }
 
+    /// Returns the first failure in the log of a run's latest attempt, or else that attempt's status.
     pub(super) async fn explain_run(&self, id: &str) -> Result<Option<Cause>, RequestError> {
-        let retries = json!({ "tags": [{ "key": "dagster/root_run_id", "value": id }] });
-        let retries = self.list_attempts(&retries, None).await?;
-        let last = retries.first().map_or(id, |attempt| &attempt.run_id);
+        let filter = json!({ "tags": [{ "key": "dagster/root_run_id", "value": id }] });
+        let retries = self.list_attempts(&filter, None).await?;
+        let latest_attempt = retries.first().map_or(id, |attempt| &attempt.run_id);
         let query = format!(
             "query ($id: ID!) {{ run: runOrError(runId: $id) {{ ... on Run {{ status
                log: eventConnection(limit: 1000) {{ events {{
                  ... on ExecutionStepFailureEvent {{ step: stepKey error {{ {ERROR_FIELDS} }} }}
                  ... on RunFailureEvent {{ message error {{ {ERROR_FIELDS} }} }} }} }} }} }} }}"
         );
-        let ExplainedData { run } = self.query(&query, json!({ "id": last })).await?;
+        let ExplainedData { run } = self.query(&query, json!({ "id": latest_attempt })).await?;
         // Later failures often follow from the first.
         let failure =
             run.log.events.into_iter().find(|event| event.step.is_some() || event.message.is_some());
@@ -226,6 +238,8 @@ fn repository_tag(names: Names<'_>) -> Value {
 }
 
 impl TriggeredRuns<'_> {
+    /// Reads the newest ticks, at least `limit` if there are so many, and records which runs each has
+    /// started.
     async fn read_tick_times(&mut self, limit: usize) -> Result<(), RequestError> {
         #[derive(Deserialize)]
         struct Data {
@@ -286,6 +300,7 @@ impl RunPages for TriggeredRuns<'_> {
             Selection::Open => filter["statuses"] = json!(OPEN_STATUSES),
         }
         let page = self.reader.list_attempts(&filter, cursor.as_deref()).await?;
+        // Only a full page can have a successor.
         let next = page.get(PAGE_SIZE - 1).map(|last| last.run_id.clone());
         Ok((page, next))
     }

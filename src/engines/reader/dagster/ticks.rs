@@ -60,7 +60,9 @@ pub(super) const fn oldest_tick_time(now: UnixMillis) -> UnixMillis {
 }
 
 impl DagsterReader {
-    /// Moves the start of each failure back from the newest tick. If the ticks cannot be read, it is the earliest one seen.
+    /// Moves the start of each failing schedule's or sensor's failure back to its first failed tick, and
+    /// caches that. If the search fails, the earliest failed tick seen so far is used, and the error is
+    /// returned.
     pub(super) async fn date_failures(
         &self,
         pipelines: &mut [Definition],
@@ -83,6 +85,8 @@ impl DagsterReader {
         found.map(drop)
     }
 
+    /// Returns the time of the first failed tick in a row, by the ID of each pipeline whose schedule or
+    /// sensor fails. `earlier` has the results of the previous search.
     async fn find_starts<'a>(
         &self,
         pipelines: &'a [Definition],
@@ -103,6 +107,7 @@ impl DagsterReader {
             let id = search.names.id();
             let failing_after = good.unwrap_or(search.after);
             let has_no_good_tick = good.is_none() && search.after == oldest_tick_time(now);
+            // The previous result still holds if no tick has worked since.
             if let Some(start) = earlier.get(&id)
                 && start.is_searched
                 && (failing_after < start.at || has_no_good_tick)
@@ -122,6 +127,8 @@ impl DagsterReader {
             for ((period, half), found) in periods.iter_mut().zip(&halves).zip(self.search(&halves).await?) {
                 match found {
                     Some(failed) => period.before = failed.min(half.before),
+                    // The first half has no failure. Overlap by a millisecond, so as not to skip a tick at
+                    // the boundary.
                     None => period.after = half.before.minus(Millis::new(1)),
                 }
                 starts.insert(period.names.id(), period.before);
@@ -131,7 +138,8 @@ impl DagsterReader {
         Ok(starts)
     }
 
-    /// Returns a time at which a sensor existed, which is at least half as long ago as its oldest tick.
+    /// Estimates since when a sensor has existed, by looking for ticks at doubling ages. The result is at
+    /// least half as old as its oldest tick, or is `now` if it has none.
     pub(super) async fn find_sign_of_life(
         &self,
         pipeline: &Definition,
@@ -145,6 +153,8 @@ impl DagsterReader {
         Ok(found.into_iter().flatten().min().or(Some(now)))
     }
 
+    /// Returns the time of the newest matching tick for each search, in order. Searches are batched into
+    /// GraphQL queries under the aliases `s0`, `s1` and so on.
     async fn search(&self, searches: &[Search<'_>]) -> Result<Vec<Option<UnixMillis>>, RequestError> {
         let mut times = Vec::new();
         for group in searches.chunks(SEARCHES_PER_QUERY) {

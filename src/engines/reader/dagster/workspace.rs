@@ -121,6 +121,8 @@ impl DagsterReader {
         Ok(self.query::<WorkspaceData>(&query, json!({})).await?.workspace.entries)
     }
 
+    /// Lists the pipelines of all code locations, the locations that do not load, and the failing sensors
+    /// that have no job.
     pub(super) async fn list_workspace(&self, now: UnixMillis) -> Result<Listing, RequestError> {
         let mut pipelines = Vec::new();
         let mut load_errors = Vec::new();
@@ -136,6 +138,7 @@ impl DagsterReader {
                 Some(Location::PythonError(error)) => {
                     load_errors.push(LoadError { file: bounded_text(&name), error: error.root_cause() });
                 }
+                // The location is still loading for the first time.
                 None => {}
             }
         }
@@ -144,6 +147,7 @@ impl DagsterReader {
         Ok(Listing { load_errors: Ok(load_errors), blockers, ..Listing::of(pipelines) })
     }
 
+    /// Counts the jobs and assets that no schedule or sensor starts, and which are therefore not judged.
     pub(super) async fn count_other_work(&self) -> Result<Vec<Unscheduled>, RequestError> {
         let mut jobs = 0;
         for entry in self.read_workspace().await? {
@@ -167,6 +171,7 @@ impl Tick {
 }
 
 impl Repository {
+    /// Returns one pipeline for each pair of a schedule or sensor and a job that it starts.
     fn list_pipelines(&self, location: &str, now: UnixMillis) -> Vec<Definition> {
         let mut pipelines = Vec::new();
         for instigator in self.schedules.iter().chain(&self.sensors) {
@@ -175,7 +180,7 @@ impl Repository {
                 let names =
                     Names { location, repository: &self.name, job, trigger: &instigator.name, is_schedule };
                 let job_tags = self.jobs.iter().filter(|listed| listed.name == job).flat_map(|job| &job.tags);
-                // A later tag takes precedence.
+                // The schedule's or sensor's tags come last, so they take precedence over the job's.
                 let tags = job_tags.chain(&instigator.tags).map(|tag| to_tag(&tag.key, &tag.value));
                 pipelines.push(instigator.to_definition(names, bounded_labels(tags), now));
             }
@@ -220,6 +225,7 @@ impl Instigator {
         self.state.schedule.as_ref()?.start.map(from_seconds)
     }
 
+    /// Returns the failure of the newest tick, unless the schedule or sensor was stopped or restarted since.
     fn failure(&self) -> Option<TriggerFailure> {
         let tick = self.state.ticks.first()?;
         let is_current = !self.is_stopped()
@@ -230,6 +236,7 @@ impl Instigator {
     }
 
     fn to_definition(&self, names: Names<'_>, tags: Vec<String>, now: UnixMillis) -> Definition {
+        // A generated job's name means nothing to people.
         let name =
             if is_generated(names.job) { self.name.clone() } else { format!("{}/{}", names.job, self.name) };
         Definition {
@@ -245,6 +252,7 @@ impl Instigator {
         }
     }
 
+    /// Returns a schedule's timetables, and the time after which a due time without a run counts as missed.
     fn due_times(&self, now: UnixMillis) -> DueTimes {
         let Some(cron) = &self.cron else { return DueTimes::Unknown };
         // Several expressions come as the text of a Python list.
@@ -252,12 +260,13 @@ impl Instigator {
             if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![&**cron] };
         let to_timetable =
             |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
-        let unseen = oldest_tick_time(now);
+        let oldest_visible_tick = oldest_tick_time(now);
         let last_tick = self.state.ticks.first().map(Tick::time);
         DueTimes::SinceLastRun {
             timetables: expressions.into_iter().filter_map(to_timetable).collect(),
-            // The daemon has not yet seen a schedule that has neither time.
-            after: last_tick.max(self.started()).map_or(now, |time| time.max(unseen)),
+            // Nothing was missed up to the last tick or the start. With neither, the daemon has not seen it
+            // yet.
+            after: last_tick.max(self.started()).map_or(now, |time| time.max(oldest_visible_tick)),
         }
     }
 }

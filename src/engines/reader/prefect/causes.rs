@@ -47,6 +47,8 @@ struct EventCount {
 }
 
 impl PrefectReader {
+    /// Describes a run's state and error. For a run that has not started, it adds what blocks its pool or
+    /// queue.
     pub(super) async fn explain(&self, run: Option<&Run>) -> Result<Option<Cause>, RequestError> {
         let Some(run) = run else {
             let summary =
@@ -60,7 +62,7 @@ impl PrefectReader {
         let mut summary =
             format!("the run is {}", bounded_text(state.name.as_deref().unwrap_or(&state.kind)));
         let mut error = state.message;
-        // The state of a run whose code does not load has only an exit code.
+        // If the code does not load, the state has only an exit code, so the error comes from the log.
         if state.kind == "CRASHED" && run_count == 0 {
             summary += ", and never started";
             error = self.read_error_line(&run.id).await.ok().flatten().or(error);
@@ -113,7 +115,7 @@ impl PrefectReader {
         });
         let filter = json!({ "flow_runs": running, "sort": "START_TIME_ASC" });
         let (mut oldest, _) = self.read_page::<FlowRun>("/flow_runs/filter", &filter, 0).await?;
-        // The last heartbeat may be from before a retry or a pause.
+        // Skip runs that were retried or resumed recently: their last heartbeat may be from before that.
         oldest.retain(|run| run.state.as_ref().is_some_and(|state| state.timestamp.0 < cutoff));
         let mut runs =
             BTreeMap::from_iter(oldest.into_iter().map(|run| (format!("prefect.flow-run.{}", run.id), run)));
@@ -126,6 +128,7 @@ impl PrefectReader {
         } });
         let counts: Vec<EventCount> =
             self.connection.read(&Request::post("/events/count-by/resource", &heartbeats)).await?;
+        // A run without any heartbeat has no count, and is not dead: heartbeats can be turned off.
         let silent = counts.iter().filter(|count| count.end_time.0 < cutoff);
         let to_blocker = |run: FlowRun| Blocker::HeldSlot {
             command: format!("prefect flow-run cancel {}", percent_encode_value(&run.id)),

@@ -69,10 +69,11 @@ impl Queue {
 }
 
 impl PrefectReader {
+    /// Reads the load of every work pool, and the backlog of those that are full.
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let listed: Vec<Queue> = self.read_all("/work_pools/filter", &json!({})).await?;
         let mut full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
-        // A pool of one slot never grows.
+        // Backlog reads are limited, so pools of one slot, which no policy grows, come last.
         full.sort_by_key(|pool| pool.concurrency_limit <= Some(1));
         let backlogs = self.read_backlogs(&full, now).await?;
         // A server that does not count the active slots cannot show that a pool is full.
@@ -97,7 +98,9 @@ impl PrefectReader {
         let (mut late, has_all_runs) = self.list_late_runs(pools).await?;
         let mut backlogs = BTreeMap::from_iter(pools.iter().map(|pool| (pool.id.clone(), None)));
         let mut separate_reads = 0;
-        let mut known = Vec::new();
+        // One page covers all pools. If it is full, a few of the pools that it lacks get a request of their
+        // own.
+        let mut pools_read = Vec::new();
         for pool in pools {
             let may_be_crowded_out = !has_all_runs && !late.iter().any(|run| run.is_in(pool));
             if may_be_crowded_out {
@@ -105,19 +108,20 @@ impl PrefectReader {
                     continue;
                 }
                 separate_reads += 1;
-                let (own, _) = self.list_late_runs(&[pool]).await?;
-                late.extend(own);
+                let (its_late_runs, _) = self.list_late_runs(&[pool]).await?;
+                late.extend(its_late_runs);
             }
-            known.push(pool);
+            pools_read.push(pool);
         }
 
         self.retain_startable(&mut late).await?;
         let last_ends = self.read_last_ends(pools, now).await?;
-        for pool in known {
-            let own = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
+        for pool in pools_read {
+            let its_late_runs = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
             let last_end = last_ends.get(&pool.id).copied();
-            let is_moving = !own.is_empty() && is_moving(&own, last_end, now);
-            backlogs.insert(pool.id.clone(), Some(Backlog { waiting: own.len() as u64, is_moving }));
+            let is_moving = !its_late_runs.is_empty() && is_moving(&its_late_runs, last_end, now);
+            backlogs
+                .insert(pool.id.clone(), Some(Backlog { waiting: its_late_runs.len() as u64, is_moving }));
         }
         Ok(backlogs)
     }
@@ -153,6 +157,7 @@ impl PrefectReader {
             "sort": "END_TIME_DESC",
         });
         let (newest_first, _) = self.read_page::<PoolRun>("/flow_runs/filter", &filter, 0).await?;
+        // Collect oldest first, so that each pool's newest end overwrites the others.
         Ok(newest_first
             .into_iter()
             .rev()

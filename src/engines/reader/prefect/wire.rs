@@ -93,9 +93,10 @@ struct RetryPolicy {
 }
 
 impl Deployment {
+    /// Translates a deployment of the flow named `flow`.
     pub(in crate::reader) fn into_definition(self, flow: &str) -> Definition {
         let active = Vec::from_iter(self.schedules.iter().filter(|schedule| schedule.active));
-        let shown = Vec::from_iter(self.schedules.iter().map(|schedule| schedule.schedule.describe()));
+        let descriptions = Vec::from_iter(self.schedules.iter().map(|schedule| schedule.schedule.describe()));
         let created = self.created.map(|time| time.0);
         let changed = active.iter().filter_map(|schedule| schedule.updated).map(|time| time.0);
         Definition {
@@ -105,12 +106,13 @@ impl Deployment {
                 tags: bounded_labels(self.tags),
             },
             // Prefect's command line pauses a deployment by making each schedule inactive.
-            is_paused: self.paused || (active.is_empty() && !shown.is_empty()),
-            schedule: (!shown.is_empty()).then(|| bounded_text(&shown.join(" and "))),
+            is_paused: self.paused || (active.is_empty() && !descriptions.is_empty()),
+            schedule: (!descriptions.is_empty()).then(|| bounded_text(&descriptions.join(" and "))),
             retention: Retention::Days,
             created,
             due_times: DueTimes::SinceLastRun {
                 timetables: active.iter().filter_map(|schedule| schedule.schedule.to_timetable()).collect(),
+                // Nothing was missed before the deployment existed, or before a schedule last changed.
                 after: changed.chain(created).max().unwrap_or_default(),
             },
             id: self.id,
@@ -149,13 +151,15 @@ impl FlowRun {
         let ended = self.end_time.map_or(changed, |time| time.0);
         let state = match self.state.as_ref().map(|state| state.kind.as_str()) {
             Some("COMPLETED") => RunState::Succeeded { ended },
+            // It was cancelled before it ever started.
             Some("CANCELLED") if self.run_count == 0 => RunState::Missed,
             Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,
         };
         let queued = match state {
             _ if !self.was_queued_again() => self.created.0,
-            // The list does not say when.
+            // Prefect does not record when a person retried it, so estimate that from the last change of
+            // state, or from the end and the run time.
             RunState::Open | RunState::Missed => changed,
             RunState::Succeeded { .. } | RunState::Failed { .. } => {
                 ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
@@ -169,6 +173,7 @@ impl FlowRun {
         let policy = self.empirical_policy.as_ref();
         let is_waiting =
             self.state.as_ref().is_some_and(|state| ["SCHEDULED", "PENDING"].contains(&&*state.kind));
+        // An attempt that waits to start is not in `run_count` yet, and the first attempt is no retry.
         let retries = self.run_count.saturating_add(is_waiting.into()).saturating_sub(1);
         retries > policy.and_then(|policy| policy.retries).unwrap_or(0)
             || policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"))

@@ -36,6 +36,7 @@ struct FailedAttributes {
 }
 
 impl TemporalReader {
+    /// Describes how a workflow ended, with its innermost error.
     pub(super) async fn explain_failure(&self, id: &str) -> Result<Option<Cause>, RequestError> {
         let filter = "historyEventFilterType=HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT";
         let response: HistoryResponse =
@@ -58,6 +59,7 @@ impl TemporalReader {
         Ok(newest_first.iter().find_map(|event| Some(event.failed.as_ref()?.failure.root_cause())))
     }
 
+    /// Describes what an open workflow waits for: its workflow task, or else its most often retried activity.
     pub(super) async fn explain_wait(&self, id: &str) -> Result<Option<Cause>, RequestError> {
         let described: DescribedWorkflow =
             self.get(&format!("workflows/{}", percent_encode_value(id))).await?;
@@ -80,6 +82,7 @@ impl TemporalReader {
             }
             (None, None) => return Ok(None),
         };
+        // A workflow task's error is only in the history, whereas an activity's is in the description.
         if described.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1) {
             return Ok(Some(Cause::Reported {
                 summary,

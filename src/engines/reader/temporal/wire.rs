@@ -144,7 +144,7 @@ impl Schedule {
             is_paused: info.paused,
             schedule: info.spec.describe(),
             retention: Retention::Days,
-            // This is the default policy for overlaps, which the list does not show.
+            // Assume the default overlap policy, which allows one run at a time. The list does not show it.
             max_active_runs: Some(1),
             failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
             due_times: info
@@ -168,11 +168,11 @@ impl Spec {
 
     /// Returns the seconds of a minute at which it can be due.
     fn due_seconds(&self) -> BTreeSet<u8> {
-        let parse = |text: &String| text.trim_end_matches('s').parse::<u64>().unwrap_or(1) % 60;
+        let parse_modulo_minute = |text: &String| text.trim_end_matches('s').parse::<u64>().unwrap_or(1) % 60;
         let mut seconds = BTreeSet::new();
         for spec in &self.interval {
-            let phase = spec.phase.as_ref().map_or(0, parse);
-            let interval = parse(&spec.interval);
+            let phase = spec.phase.as_ref().map_or(0, parse_modulo_minute);
+            let interval = parse_modulo_minute(&spec.interval);
             // The second of the minute repeats after at most 60 intervals.
             seconds.extend((0..60).filter_map(|count| u8::try_from((phase + count * interval) % 60).ok()));
         }
@@ -195,7 +195,7 @@ impl Execution {
     }
 }
 
-/// Joins the executions of each workflow ID: its retries, its resets and those that continue it.
+/// Joins the executions of each workflow ID into one run: its retries, its resets and those that continue it.
 pub(in crate::reader) fn to_runs<'a>(
     schedule: &Definition,
     executions: impl IntoIterator<Item = &'a Execution>,
@@ -215,7 +215,8 @@ pub(in crate::reader) fn to_runs<'a>(
         let due = execution.due();
         runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
     }
-    // While Temporal's own pause lasts, a successful test does not make it a person's.
+    // While Temporal has paused the Schedule after a failure, ignore manual successes. Otherwise a successful
+    // test would end the page, although nobody has resumed it.
     let is_test =
         |run: &Run| schedule.failure_limit.is_some() && !run.is_automatic() && run.succeeded_at().is_some();
     runs.into_values().filter(|run| !is_test(run)).collect()
@@ -226,7 +227,8 @@ fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
 }
 
 impl Action {
-    /// The record has no end. Its state is updated only at the next due time, and never if runs may overlap.
+    /// Translates a start that the Schedule has recorded. The record has no end time, and its state is
+    /// updated only at the next due time, or never if runs may overlap.
     pub(in crate::reader) fn to_run(&self, schedule: &Definition) -> Option<Run> {
         let id = self.start_workflow_result.as_ref()?.workflow_id.clone();
         let queued = self.actual_time.0;

@@ -118,6 +118,7 @@ impl Run {
         checks.map(|check| Subject::Check { path: check.asset_key.path.clone(), name: check.name.clone() })
     }
 
+    /// Returns what the run has selected: its assets, or else its checks, or else its job.
     fn subjects(&self) -> Vec<Subject> {
         let assets = self.asset_selection.iter().flatten();
         let mut subjects = Vec::from_iter(assets.map(|asset| Subject::Asset(asset.path.clone())));
@@ -133,7 +134,7 @@ impl Run {
     /// Returns whether the run's success ends the failures of `job`.
     pub(super) fn resets(&self, job: &DagsterJob) -> bool {
         let subjects = self.subjects();
-        let includes_it = match &job.subject {
+        let is_included_indirectly = match &job.subject {
             Subject::Job { ops, .. } => {
                 self.completes_its_job() && self.job_with_ops(ops.clone()) == job.subject
             }
@@ -148,10 +149,11 @@ impl Run {
                     && self.asset_check_selection.iter().flatten().any(|check| check.asset_key.path == *path)
             }
         };
-        self.covers(job) && (includes_it || subjects.contains(&job.subject))
+        self.covers(job) && (is_included_indirectly || subjects.contains(&job.subject))
     }
 
-    /// Returns what the run's failure counts for. That is nothing if it is part of a backfill, or if Dagster retries it.
+    /// Returns the counts to which the run's failure adds: for each of its subjects, the overall count and
+    /// those of its partition. There are none if it is part of a backfill, or if Dagster will retry it.
     pub(super) fn jobs(&self) -> Vec<DagsterJob> {
         if self.is_backfill() || self.tag("dagster/will_retry") == Some("true") {
             return Vec::new();
@@ -160,6 +162,7 @@ impl Run {
         for subject in self.subjects() {
             let whole = DagsterJob { subject, scope: None };
             jobs.extend(self.partition().map(|name| whole.with_partition(name)));
+            // A dimension such as a region recurs, and so can fail in a row. A date does not.
             for tag in self.dimensions().filter(|tag| !is_date(&tag.value)) {
                 jobs.push(DagsterJob { subject: whole.subject.clone(), scope: Some(tag.clone()) });
             }
@@ -179,6 +182,7 @@ impl DagsterJob {
         Self { subject: self.subject.clone(), scope: Some(tag) }
     }
 
+    /// Returns the labels of this count's series. A check is reported under its asset.
     pub(super) fn labels(&self) -> Value {
         let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
         let mut labels = match &self.subject {

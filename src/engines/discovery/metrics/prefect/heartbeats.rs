@@ -18,6 +18,8 @@ pub(super) const METRIC: &str = "prefect.run_silent_seconds";
 /// Heartbeats are 180 s apart by default, so healthy runs get no series.
 const USUAL_SILENCE: Millis = Millis::from_secs(240);
 
+/// Returns a sample for each running run that has sent no heartbeat for unusually long, with the seconds
+/// since its last one.
 pub(super) async fn read_silences(
     api: &EngineClient,
     selectors: &[Selector],
@@ -34,10 +36,10 @@ pub(super) async fn read_silences(
     for page in 0..MAX_PAGES {
         let offset = json!({ "offset": page * RUNS_PER_PAGE });
         let runs = list_runs(api, &offset, &running, "START_TIME_DESC", RUNS_PER_PAGE).await?;
-        for (name, alive) in last_heartbeats(api, &runs).await? {
-            if alive < cutoff {
+        for (name, last_alive) in last_heartbeats(api, &runs).await? {
+            if last_alive < cutoff {
                 let longest = by_name.entry(name).or_default();
-                *longest = (now.since(alive).as_millis() / 1000).max(*longest);
+                *longest = (now.since(last_alive).as_millis() / 1000).max(*longest);
             }
         }
         is_complete = runs.len() < RUNS_PER_PAGE;
@@ -48,8 +50,10 @@ pub(super) async fn read_silences(
     let mut silences =
         Vec::from_iter(by_name.into_iter().map(|(name, seconds)| (json!({ "flow_run": name }), seconds)));
     silences.sort_by_key(|(_, seconds)| Reverse(*seconds));
+    // A series without labels keeps the metric present while no run is silent.
     let mut samples = vec![gauge(METRIC, 0, &json!({}))];
     let selected = sparse::selected_labels(selectors, METRIC, &["flow_run"]);
+    // A selected run that is not listed counts as zero only if all pages were read.
     samples.extend(sparse::samples(METRIC, &silences, &selected, |_| is_complete));
     Ok(samples)
 }
@@ -72,7 +76,7 @@ async fn last_heartbeats(api: &EngineClient, runs: &[Value]) -> Result<Vec<(Stri
         deserialize_list(&api.call("/events/count-by/resource", Some(heartbeats)).await?, "")?;
     let times = counts.iter().filter_map(|count| {
         let run = *by_resource.get(count["value"].as_str()?)?;
-        // The heartbeat may be from before a retry or a pause.
+        // A run that was retried or resumed after its last heartbeat was alive at that change of state.
         let alive = parse_time(&count["end_time"]).max(parse_time(&run["state"]["timestamp"]))?;
         Some((run["name"].as_str()?.to_owned(), alive))
     });

@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    CONCURRENT_POOLS, count_queue_runs, find_deployments, format_time, is_ignored, list_runs, parse_time,
-    retries_in_process,
+    CONCURRENT_POOLS, count_queue_runs, find_deployments, format_time, is_covered_by_pause, list_runs,
+    parse_time, retries_in_process,
 };
 use crate::discovery::{
     EngineClient, ListError, deserialize_field,
@@ -65,6 +65,7 @@ struct Stall {
     seconds: u64,
 }
 
+/// Returns the samples of the longest stall in each work pool, and of each deployment that has no pool.
 pub(super) async fn read_stalls(
     api: &EngineClient,
     pools: &BTreeMap<String, Value>,
@@ -87,16 +88,19 @@ pub(super) async fn read_stalls(
         };
         *longest = stall.seconds.max(*longest);
     }
+    // These zeros keep a series present for each kind of pool, even if there is no such pool.
     let mut samples = Vec::from(
         ["none", "unlimited", "limited"].map(|kind| gauge(METRIC, 0, &json!({ "pool_kind": kind }))),
     );
     for (name, pool) in pools {
         let kind = if pool["concurrency_limit"].is_null() { "unlimited" } else { "limited" };
         let seconds = by_pool.get(name).copied().unwrap_or(0);
+        // A zero is certain only if no overdue run was left out.
         if seconds > 0 || overdue.is_complete {
             samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": kind, "work_pool": name })));
         }
     }
+    // A deployment without a pool has a series only while it stalls, or if a policy selects it.
     let labels = |deployment: &Value| json!({ "pool_kind": "none", "deployment": deployment });
     let mut found =
         Vec::from_iter(by_deployment.into_iter().map(|(name, seconds)| (labels(&json!(name)), seconds)));
@@ -110,6 +114,7 @@ pub(super) async fn read_stalls(
     Ok(samples)
 }
 
+/// Lists overdue runs, at least some for each deployment that has any, together with those deployments.
 async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, ListError> {
     let overdue = json!({
         "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
@@ -118,22 +123,22 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, Li
     let mut runs = Vec::new();
     let mut deployments = Vec::new();
     let mut is_complete = true;
-    // The runs from before a pause must not hide later ones.
+    // Of a paused deployment, read the newest runs: only those requested after the pause count.
     for (is_paused, sort) in [(false, "EXPECTED_START_TIME_ASC"), (true, "EXPECTED_START_TIME_DESC")] {
-        let mut seen: BTreeSet<String> = BTreeSet::new();
+        let mut listed_ids: BTreeSet<String> = BTreeSet::new();
         let mut is_last = false;
         for _ in 0..MAX_PAGES {
             // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
-            let scope =
-                json!({ "deployments": { "paused": { "eq_": is_paused }, "id": { "not_any_": seen } } });
+            let scope = json!({ "deployments": { "paused": { "eq_": is_paused }, "id": { "not_any_": listed_ids } } });
             let page = list_runs(api, &scope, &overdue, sort, RUNS_PER_PAGE).await?;
             let mut ids: BTreeSet<String> = BTreeSet::new();
             for run in &page {
                 ids.insert(deserialize_field(run, "/deployment_id")?);
             }
-            // Inactive schedules pause a deployment without setting `paused`.
+            // Unpaused deployments are needed too, because inactive schedules pause one without setting
+            // `paused`.
             deployments.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
-            seen.extend(ids);
+            listed_ids.extend(ids);
             is_last = page.len() < RUNS_PER_PAGE;
             runs.extend(page);
             if is_last {
@@ -145,7 +150,7 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, Li
     Ok(Overdue { runs, deployments, is_complete })
 }
 
-/// Returns the time at which each wait began.
+/// Groups the overdue runs by what they wait for, and returns when the oldest of each group began to wait.
 fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
     let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
     for run in &overdue.runs {
@@ -155,15 +160,17 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
             None => format!("/deployments/{deployment}"),
         };
         let is_pending = run["state_type"] == "PENDING";
+        // This run waits for its own retry delay, not for a worker or a slot.
         if retries_in_process(run) {
             continue;
         }
         let since = if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
-        // Each refusal reschedules the run. Without a recent one, it waits for its pool or a worker instead.
+        // A deployment's concurrency limit reschedules a run each time it refuses it, so count from the
+        // original due time. Without a recent refusal, the run waits for its pool or a worker instead.
         let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
             && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
         let since = if is_refused { &run["expected_start_time"] } else { since };
-        if is_ignored(run, since, &overdue.deployments) {
+        if is_covered_by_pause(run, since, &overdue.deployments) {
             continue;
         }
         let refused_by = is_refused.then_some(deployment);
@@ -173,6 +180,8 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
     Ok(waits)
 }
 
+/// Measures for how long the runs of one `wait`, which began at `since`, have seen no progress. What counts
+/// as progress depends on what they wait for.
 async fn read_stall(
     api: &EngineClient,
     pools: &BTreeMap<String, Value>,
@@ -180,32 +189,39 @@ async fn read_stall(
     since: UnixMillis,
     now: UnixMillis,
 ) -> Result<Stall, ListError> {
-    let source = api.call(&wait.path, None).await?;
+    let queue_or_deployment = api.call(&wait.path, None).await?;
     let is_queue = wait.path.starts_with("/work_queues/");
-    let pool = if is_queue { source["work_pool_name"].as_str() } else { None };
+    let pool = if is_queue { queue_or_deployment["work_pool_name"].as_str() } else { None };
     let key = if pool.is_some() { "work_pool_queues" } else { "deployments" };
-    let own = json!({ key: { "id": { "any_": [source["id"]] } } });
-    let is_held =
-        pool.is_some_and(|name| pools.get(name).is_none_or(is_switched_off) || is_switched_off(&source));
-    let progress = if is_held {
+    let own_scope = json!({ key: { "id": { "any_": [queue_or_deployment["id"]] } } });
+    let is_held_on_purpose = pool.is_some_and(|name| {
+        pools.get(name).is_none_or(is_switched_off) || is_switched_off(&queue_or_deployment)
+    });
+    let last_progress = if is_held_on_purpose {
         Some(now)
     } else if let Some(deployment) = &wait.refused_by {
         last_slot_use(api, deployment, now).await?
     } else if wait.is_pending {
         // Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
-        last_end(api, &own, since).await?
+        last_end(api, &own_scope, since).await?
     } else if let Some(pool) = pool {
         // Queues share the slots of their pool and of its workers.
-        let shared = json!({ "work_pools": { "name": { "any_": [pool] } } });
-        let scope = if is_full(api, &source).await? { own } else { shared };
+        let pool_scope = json!({ "work_pools": { "name": { "any_": [pool] } } });
+        let scope = if is_full(api, &queue_or_deployment).await? { own_scope } else { pool_scope };
         let ended = last_end(api, &scope, now).await?;
         let alive = last_heartbeat(api, &scope, now).await?;
-        parse_time(&source["last_polled"]).min(ended.max(alive))
+        // Progress needs both a worker that polls, and slots whose runs end or are alive.
+        parse_time(&queue_or_deployment["last_polled"]).min(ended.max(alive))
     } else {
-        parse_time(&source["last_polled"])
+        // Without a pool, the runs need only the process that serves their deployment.
+        parse_time(&queue_or_deployment["last_polled"])
     };
-    let seconds = now.since(progress.unwrap_or(since).max(since)).as_millis() / 1000;
-    Ok(Stall { pool: pool.map(str::to_owned), name: deserialize_field(&source, "/name")?, seconds })
+    let seconds = now.since(last_progress.unwrap_or(since).max(since)).as_millis() / 1000;
+    Ok(Stall {
+        pool: pool.map(str::to_owned),
+        name: deserialize_field(&queue_or_deployment, "/name")?,
+        seconds,
+    })
 }
 
 fn is_switched_off(pool_or_queue: &Value) -> bool {
@@ -218,6 +234,8 @@ async fn is_full(api: &EngineClient, queue: &Value) -> Result<bool, ListError> {
     Ok(count_queue_runs(api, queue, &active).await? >= limit)
 }
 
+/// Returns when the runs that hold a deployment's concurrency slots last made progress. That is `now` while
+/// one holds a slot without running.
 async fn last_slot_use(
     api: &EngineClient,
     deployment: &str,
@@ -227,7 +245,7 @@ async fn last_slot_use(
     let mut filter = scope.clone();
     // These runs can hold a slot without running. One that stays pending is a stall of its own.
     let idle = json!({ "state": { "operator": "or_", "type": { "any_": ["PENDING"] }, "name": { "any_": ["Paused"] } } });
-    // A retry that is overdue has lost its process, or waits for a slot itself.
+    // So can a retry, unless it is overdue: then it has lost its process, or waits for a slot itself.
     let retrying = json!({
         "state": { "name": { "any_": ["AwaitingRetry"] } },
         "next_scheduled_start_time": { "after_": format_time(now.minus(USUAL_WAIT)) },
@@ -243,6 +261,7 @@ async fn last_slot_use(
     Ok(ended.max(last_heartbeat(api, &scope, now).await?))
 }
 
+/// Returns the latest end among the runs in `scope` that were due by `due_by`.
 async fn last_end(
     api: &EngineClient,
     scope: &Value,
@@ -253,6 +272,7 @@ async fn last_end(
     Ok(runs.first().and_then(|run| parse_time(&run["end_time"])))
 }
 
+/// Returns when a running run in `scope` was last known to be alive.
 async fn last_heartbeat(
     api: &EngineClient,
     scope: &Value,
@@ -271,7 +291,7 @@ async fn last_heartbeat(
         "occurred": { "since": format_time(cutoff) },
     });
     let answer = api.call("/events/filter", Some(json!({ "filter": heartbeats, "limit": 1 }))).await?;
-    // Heartbeats can be turned off.
+    // Heartbeats can be turned off, so without any, a run that is not very old is assumed to be alive.
     let assumed = (parse_time(&newest["start_time"]) > Some(cutoff)).then_some(now);
     Ok(parse_time(&answer["events"][0]["occurred"]).or(assumed))
 }
