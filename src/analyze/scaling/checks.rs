@@ -86,12 +86,7 @@ impl Checks {
         setting: Setting<'_>,
     ) -> Pace {
         let WorkloadReadings { work, completions, backlog } = workload;
-        let now = samples.now;
-        // The counter may be exported less often than the gauges, so it gets some time for its first sample.
-        let is_overdue = now - *self.first_sampled.get_or_insert(now) > FIRST_INTERVAL;
-        let is_missing = (is_never_seen(completions) && is_overdue) || has_lost_samples(completions);
-        self.lacks_completions =
-            !self.series.contains(&JobSeries::Completions) || (samples.running.is_some() && is_missing);
+        self.watch_completions(samples, completions);
 
         // Work in mixed units has no usable value, which the audit must notice like work that stays at zero.
         let without_work = match (work, completions) {
@@ -121,6 +116,28 @@ impl Checks {
             self.watch_wait(to_float(waiting.low), demand, setting);
         }
 
+        self.estimate_pace(samples, unfinished, demand, setting)
+    }
+
+    /// Records whether the goal must do without a count of completions.
+    fn watch_completions(&mut self, samples: Samples, completions: IndicatorReading) {
+        let now = samples.now;
+        // The counter may be exported less often than the gauges, so it gets some time for its first sample.
+        let is_overdue = now - *self.first_sampled.get_or_insert(now) > FIRST_INTERVAL;
+        let is_missing = (is_never_seen(completions) && is_overdue) || has_lost_samples(completions);
+        self.lacks_completions =
+            !self.series.contains(&JobSeries::Completions) || (samples.running.is_some() && is_missing);
+    }
+
+    /// Returns what the finished jobs show. `unfinished` is the number of jobs that wait or run, if it is
+    /// counted. Also lowers the running jobs in `demand` if they are only an estimate and no job waits.
+    fn estimate_pace(
+        &mut self,
+        samples: Samples,
+        unfinished: Option<f64>,
+        demand: &mut Demand,
+        setting: Setting<'_>,
+    ) -> Pace {
         let estimate = self.estimate_running(samples, demand, setting);
         let is_running_counted = samples.running.or(unfinished).is_some();
         let mut pace = self.progress.pace(if is_running_counted { demand.running } else { estimate });

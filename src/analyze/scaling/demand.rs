@@ -26,6 +26,9 @@ const MAX_INTERVAL: f64 = 300.0;
 pub(super) const FIRST_INTERVAL: f64 = 60.0;
 /// The number of parts into which the arrivals within the allowed wait are grouped.
 const COHORTS_PER_WAIT: f64 = 24.0;
+/// The time constant with which an estimate of the running jobs decays, in job durations or in allowed waits,
+/// whichever are longer.
+const RUNNING_DECAY_DURATIONS: f64 = 8.0;
 
 /// The new samples of one window. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -241,7 +244,7 @@ impl Demand {
 
     /// Lowers an estimate of the running jobs, which removes the error that lost samples would leave in it.
     pub(super) fn decay_running(&self, running: f64, passed: f64, wait: f64) -> f64 {
-        running / (1.0 + passed / (8.0 * self.duration().max(wait)))
+        running / (1.0 + passed / (RUNNING_DECAY_DURATIONS * self.duration().max(wait)))
     }
 
     /// Updates the variance and both arrival rates from the jobs in `new`, and records when they arrived.

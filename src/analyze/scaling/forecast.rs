@@ -31,6 +31,8 @@ const ARRIVAL_MARGIN: f64 = 2.5;
 const RISE_SHARE: f64 = 0.15;
 /// The time that new workers get for jobs that are already late, as a fraction of their start-up time.
 const CATCH_UP: f64 = 0.5;
+/// The part of a worker by which a braked pool must exceed the size at which the brake is released.
+const RELEASE_MARGIN: f64 = 0.02;
 /// The spare workers for the load that cannot wait for new ones are the largest of these: a number, a fraction
 /// of that load, and a multiple of its square root. The last applies in full to jobs that run longer than they
 /// may wait.
@@ -190,7 +192,7 @@ impl Forecast<'_> {
             .max(SPARE_WORKERS.min(load));
         // With the brake on, the pool must grow just past the size at which the brake is released.
         let to_release =
-            if is_braked { self.load(demand.fast_rate) / RELEASE_UTILIZATION + 0.02 } else { 0.0 };
+            if is_braked { self.load(demand.fast_rate) / RELEASE_UTILIZATION + RELEASE_MARGIN } else { 0.0 };
         (load + spare).max(to_release)
     }
 

@@ -21,6 +21,9 @@ const SIGNIFICANCE: f64 = 3.5;
 const RISE_SIGNIFICANCE: f64 = 1.7;
 /// The longest period that the reference covers, in seconds.
 const MAX_REFERENCE_SECONDS: f64 = 300.0;
+/// The ratios between which the worker counts of two measurements count as the same.
+const MIN_SIMILAR_RATIO: f64 = 0.95;
+const MAX_SIMILAR_RATIO: f64 = 1.05;
 /// The factor by which a probe raises the limit, and the factor after two probes in a row have helped.
 const PROBE_GROWTH: f64 = 1.4;
 const FAST_PROBE_GROWTH: f64 = 2.0;
@@ -33,6 +36,7 @@ const MAX_PROBE_BACKOFF: u8 = 4;
 /// seconds. It doubles each time, because they may only be slow to start.
 const PATIENCE_STARTUPS: f64 = 3.0;
 const MIN_PATIENCE: f64 = 600.0;
+const MAX_PATIENCE_DOUBLINGS: u8 = 3;
 /// The factor by which a pool must exceed its calm size for a fall in the throughput to be judged by itself.
 const COLLAPSE_GROWTH: f64 = 2.0;
 /// How many times the jobs of the reference a probe's measurement covers at most. More would add little certainty.
@@ -307,20 +311,17 @@ impl ScaleUpEvaluator {
         saturated: bool,
         context: Context<'_>,
     ) -> Judgement {
-        let Context { now, pool, startup, concurrency, .. } = context;
+        let Context { now, pool, .. } = context;
         let requested_growth = pool.size / reference.workers.max(1.0);
         let growth = reference.growth(period);
         self.larger_since = (requested_growth >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
         let are_new_workers_busy = growth >= JUDGED_GROWTH && self.larger_since.is_some();
-        // Probes that seem to help by chance would raise the limit further and further, so a probe is
-        // measured until its result is clear or it has run for long.
-        let is_long_probe = self.bottleneck.is_some() && period.jobs >= MAX_PROBE_JOBS * reference.jobs;
 
         // The throughput rose enough. With a known bottleneck, the rise must also stand out from noise.
         if are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN {
             let may_be_chance = saturated
                 && self.bottleneck.is_some()
-                && !is_long_probe
+                && !self.is_long_probe(reference, period)
                 && reference.deviation(period, 1.0) < NOISE;
             if may_be_chance {
                 return Judgement::Undecided;
@@ -333,38 +334,75 @@ impl ScaleUpEvaluator {
         if let Check::Pause(Suspicion { before, .. }) = self.check {
             return Judgement::Done(self.compare_again(before, reference, period, context));
         }
+        if are_new_workers_busy {
+            self.judge_low_gain(reference, period, growth, context)
+        } else {
+            Judgement::Done(self.await_new_workers(reference, period, context))
+        }
+    }
 
-        // The added workers get a limited time to begin working.
-        let time_to_begin = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
-        let is_overdue =
-            !are_new_workers_busy && self.larger_since.is_some_and(|since| now - since >= time_to_begin);
-        if is_overdue && JUDGED_GROWTH * period.busy() > pool.size * concurrency {
-            // The workers are all busy, so the reference already included the added ones.
-            self.start_over();
-            return Judgement::Done(None);
-        } else if is_overdue {
-            let growth = None; // The added workers never began to work.
-            return Judgement::Done(Some(self.reject(reference, period, growth, context)));
-        } else if !are_new_workers_busy {
+    /// Returns whether a probe has run long enough to be judged without a clear result. Shorter ones need a
+    /// clear result, because probes that seem to help by chance would raise the limit further and further.
+    fn is_long_probe(&self, reference: Period, period: Period) -> bool {
+        self.bottleneck.is_some() && period.jobs >= MAX_PROBE_JOBS * reference.jobs
+    }
+
+    /// Returns the seconds that added workers get to begin working.
+    fn time_to_begin(&self, startup: f64) -> f64 {
+        patience(startup) * f64::from(1_u32 << self.doublings.min(MAX_PATIENCE_DOUBLINGS))
+    }
+
+    /// Handles a measurement that shows no new workers. Keeps the reference up to date, and rejects added
+    /// workers once they are overdue.
+    fn await_new_workers(
+        &mut self,
+        reference: Period,
+        period: Period,
+        context: Context<'_>,
+    ) -> Option<Verdict> {
+        let Context { now, pool, startup, concurrency, .. } = context;
+        let is_overdue = self.larger_since.is_some_and(|since| now - since >= self.time_to_begin(startup));
+        if !is_overdue {
             if period.is_reliable() {
                 self.follow(now, period, reference);
             }
-            return Judgement::Done(None);
+            return None;
         }
+        let are_all_workers_busy = JUDGED_GROWTH * period.busy() > pool.size * concurrency;
+        if are_all_workers_busy {
+            // The reference must already have included the added workers.
+            self.start_over();
+            return None;
+        }
+        let growth = None; // The added workers never began to work.
+        Some(self.reject(reference, period, growth, context))
+    }
 
-        // The new workers are busy, but gained too little. A known bottleneck needs less evidence for that.
+    /// Judges new workers that are busy, but raised the throughput too little. `growth` is the factor by
+    /// which the workers have grown since `reference`.
+    fn judge_low_gain(
+        &mut self,
+        reference: Period,
+        period: Period,
+        growth: f64,
+        context: Context<'_>,
+    ) -> Judgement {
+        // A known bottleneck needs less evidence.
         let significance = if self.bottleneck.is_some() { NOISE } else { SIGNIFICANCE };
-        if reference.deviation(period, growth) > -significance && !is_long_probe {
-            Judgement::Undecided
-        } else if self.bottleneck.is_some() || !period.is_reliable() {
-            Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
-        } else {
-            // The jobs may just have become longer, so only stop the growth until a second comparison.
-            let expires_at = now + time_to_begin + SUSPICION_DURATIONS * period.duration();
-            self.check = Check::Pause(Suspicion { size: pool.size, before: reference, expires_at });
-            self.reference = Some(period);
-            Judgement::Done(None)
+        let may_scale_linearly = reference.deviation(period, growth) > -significance;
+        if may_scale_linearly && !self.is_long_probe(reference, period) {
+            return Judgement::Undecided;
         }
+        // A failed probe needs no second comparison, and a stalled pool finishes too few jobs for one.
+        if self.bottleneck.is_some() || !period.is_reliable() {
+            return Judgement::Done(Some(self.reject(reference, period, Some(growth), context)));
+        }
+        // The jobs may just have become longer, so only stop the growth until a second comparison.
+        let Context { now, pool, startup, .. } = context;
+        let expires_at = now + self.time_to_begin(startup) + SUSPICION_DURATIONS * period.duration();
+        self.check = Check::Pause(Suspicion { size: pool.size, before: reference, expires_at });
+        self.reference = Some(period);
+        Judgement::Done(None)
     }
 
     /// Makes the second comparison, after a first one showed no gain. `before` is the measurement from before
@@ -510,14 +548,16 @@ impl ScaleUpEvaluator {
     fn follow(&mut self, now: f64, period: Period, reference: Period) {
         let deviation = reference.deviation(period, 1.0);
         // Added workers are beginning to work, and must not become part of their own reference.
-        if reference.growth(period) > 1.05 && self.larger_since.is_some() {
+        if reference.growth(period) > MAX_SIMILAR_RATIO && self.larger_since.is_some() {
             return;
         }
         // A similar measurement extends the reference, and a different one replaces it.
-        let is_alike = deviation.abs() < NOISE && period.workers >= 0.95 * reference.workers;
+        let is_alike = deviation.abs() < NOISE && period.workers >= MIN_SIMILAR_RATIO * reference.workers;
         let weight = if is_alike { (MAX_REFERENCE_SECONDS / reference.seconds).min(1.0) } else { 0.0 };
         let workers = period.workers.min(reference.workers);
-        if period.workers <= 1.05 * reference.workers || period.busy() <= 1.05 * reference.busy() {
+        let has_no_more_workers = period.workers <= MAX_SIMILAR_RATIO * reference.workers
+            || period.busy() <= MAX_SIMILAR_RATIO * reference.busy();
+        if has_no_more_workers {
             self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
         }
 

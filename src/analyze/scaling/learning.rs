@@ -17,6 +17,18 @@ use super::{
 const CONCURRENCY_TOLERANCE: f64 = 0.07;
 /// The longest start-up time, in seconds.
 const MAX_STARTUP: f64 = 3600.0;
+/// A queue counts as short if the jobs that finished between two samples exceed it by this factor.
+const SHORT_QUEUE_DIVISOR: f64 = 8.0;
+/// The number of measurements that the concurrency's moving average covers.
+const CONCURRENCY_MEMORY: f64 = 8.0;
+/// The largest factor by which the learned concurrency may be below the assumed one.
+const MAX_CONCURRENCY_SHORTFALL: f64 = 4.0;
+/// The fraction of the earlier workers' time that counts as noise in a start-up measurement.
+const WORK_NOISE_FRACTION: f64 = 0.02;
+/// The factor by which the added workers' work must exceed the noise.
+const MIN_SIGNAL_TO_NOISE: f64 = 6.0;
+/// The assumed delay of a counter that reports work only when its job ends, in job durations.
+const WORK_REPORT_DELAY: f64 = 0.75;
 
 /// The increases since the pool was last steady, and the work that has been finished since.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -25,6 +37,34 @@ struct Growth {
     increases: Vec<Increase>,
     /// The worker-seconds beyond those of the earlier size.
     extra_work: f64,
+}
+
+impl Growth {
+    /// Returns the extra work that stands out from the noise, in worker-seconds. `duration` is that of a job.
+    fn min_measurable_work(&self, now: f64, duration: f64) -> f64 {
+        let first = self.increases[0];
+        // The earlier workers' unfinished jobs vary by about this much.
+        let noise =
+            duration * self.earlier_size.sqrt() + WORK_NOISE_FRACTION * self.earlier_size * (now - first.at);
+        (first.workers * MIN_SECONDS / 2.0).max(MIN_SIGNAL_TO_NOISE * noise)
+    }
+
+    /// Returns when the added workers would have finished the extra work, had each started when it was
+    /// requested.
+    fn finish_time_without_startup(&self, now: f64) -> f64 {
+        let mut workers = 0.0;
+        let mut weighted_request_times = 0.0;
+        let mut finished_at = now;
+        for Increase { at, workers: added } in self.increases.iter().copied() {
+            // A later increase contributes only if it was requested before the work would have been finished.
+            if workers == 0.0 || at < finished_at {
+                workers += added;
+                weighted_request_times += added * at;
+                finished_at = (self.extra_work + weighted_request_times) / workers;
+            }
+        }
+        finished_at
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -124,7 +164,7 @@ impl Learner {
         self.judge.observe_calm(last, pool);
 
         // With a short queue, the workers may have run out of jobs between the two samples.
-        if backlog.min(earlier_backlog) < (jobs / 8.0).max(1.0) {
+        if backlog.min(earlier_backlog) < (jobs / SHORT_QUEUE_DIVISOR).max(1.0) {
             let saturated = false;
             let judgement = self.judge.judge(last, saturated, context);
             self.start_over();
@@ -150,20 +190,27 @@ impl Learner {
             return None;
         }
 
-        // In a steady pool with a queue, every worker is busy, which shows how many jobs each runs at once.
-        let settled_at = pool.changed_at + 2.0 * (context.startup + period.duration());
-        let is_steady =
-            settled_at <= now - period.seconds && self.growth.is_none() && self.judge.larger_since.is_none();
-        if is_steady && pool.size > 0.0 && period.is_reliable() {
-            let known = self.concurrency.unwrap_or(assumed.concurrency);
-            self.concurrency =
-                Some((known + (period.busy() / pool.size - known) / 8.0).max(assumed.concurrency / 4.0));
-        }
+        self.measure_concurrency(period, context, assumed);
 
         let saturated = true;
         let Judgement::Done(verdict) = self.judge.judge(period, saturated, context) else { return None };
         self.period = Period::default();
         verdict
+    }
+
+    /// Learns how many jobs a worker runs at once, from a `period` in which jobs were waiting. Only a steady
+    /// pool shows that, because all of its workers are then busy.
+    fn measure_concurrency(&mut self, period: Period, context: Context<'_>, assumed: Assumed) {
+        let Context { now, pool, startup, .. } = context;
+        let settled_at = pool.changed_at + 2.0 * (startup + period.duration());
+        let is_steady =
+            settled_at <= now - period.seconds && self.growth.is_none() && self.judge.larger_since.is_none();
+        if is_steady && pool.size > 0.0 && period.is_reliable() {
+            let known = self.concurrency.unwrap_or(assumed.concurrency);
+            let measured = period.busy() / pool.size;
+            let average = known + (measured - known) / CONCURRENCY_MEMORY;
+            self.concurrency = Some(average.max(assumed.concurrency / MAX_CONCURRENCY_SHORTFALL));
+        }
     }
 
     /// Derives the start-up time from the work that the added workers have finished so far (ANA-L1).
@@ -173,30 +220,20 @@ impl Learner {
         let Period { seconds, jobs, work, .. } = last;
         growth.extra_work += work / concurrency - growth.earlier_size * seconds;
         let duration = work / jobs.max(1.0);
-        let added = growth.increases[0].workers;
-        // The earlier workers' unfinished jobs vary by about this much, in worker-seconds.
-        let noise = duration * growth.earlier_size.sqrt()
-            + 0.02 * growth.earlier_size * (now - growth.increases[0].at);
-        // Wait until the extra work stands out from that noise, but give up after the longest start-up time.
-        if growth.extra_work < (added * MIN_SECONDS / 2.0).max(6.0 * noise) || jobs < 1.0 {
+
+        // Wait until the extra work is measurable, but give up after the longest start-up time.
+        if growth.extra_work < growth.min_measurable_work(now, duration) || jobs < 1.0 {
             self.growth.take_if(|growth| now - growth.increases[0].at > MAX_STARTUP);
             return;
         }
 
-        // Find the time until which the increases account for the extra work, if they had started at once.
-        let mut workers = 0.0;
-        let mut weighted_request_times = 0.0;
-        let mut until = now;
-        for Increase { at, workers: more } in growth.increases.iter().copied() {
-            if workers == 0.0 || at < until {
-                workers += more;
-                weighted_request_times += more * at;
-                until = (growth.extra_work + weighted_request_times) / workers;
-            }
-        }
+        // Without a start-up time, the added workers would have finished the extra work earlier than now.
+        let ideal_finish = growth.finish_time_without_startup(now);
         self.growth = None;
         // A counter reports work when its job ends. That delay hides the start-up time of workers with long jobs.
-        let measured = now - until - if has_running_work { 0.0 } else { 0.75 * duration };
+        let report_delay = if has_running_work { 0.0 } else { WORK_REPORT_DELAY * duration };
+        let measured = now - ideal_finish - report_delay;
+
         // Discard a result that is clearly negative, or that long jobs make too imprecise.
         if measured > -duration && duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0 {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));

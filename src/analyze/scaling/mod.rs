@@ -30,7 +30,7 @@ use self::{
     checks::Checks,
     demand::{Demand, Samples},
     forecast::Setting,
-    goal::GoalController,
+    goal::{Decision, GoalController},
     learning::{Assumed, Learner},
     period::Verdict,
     pool::Pool,
@@ -380,33 +380,10 @@ impl Scaler {
             return Some(Recommendation { size, ..previous });
         }
 
-        // Doubtful readings give the controller no upper bound, so that it removes no workers.
-        let is_doubtful = waiting.is_unbounded()
-            || running.is_some_and(Interval::is_unbounded)
-            || checks.as_ref().is_some_and(|checks| checks.audit.has_doubts(samples.now));
-        let lacks_completions = checks.is_some_and(|checks| checks.lacks_completions);
-        let decision = if let Some(running) = running
-            && lacks_completions
-        {
-            let jobs = running.plus(waiting);
-            let most = (!is_doubtful).then(|| to_float(jobs.high));
-            controller.decide_without_counts(setting, to_float(jobs.low), most)
-        } else {
-            let is_complete =
-                !is_doubtful && !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
-            controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)))
-        };
-
-        let to_real_seconds =
-            |model_seconds: f64| to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0);
-        // ANA-G7: the first samples of cumulative counters are only baselines, and the next ones may come too
-        // late. So the pool grows once, by a limited factor, for the jobs that are waiting.
-        let is_unbounded = |counter: &IndicatorReading| counter.value().is_some_and(Interval::is_unbounded);
-        let are_baselines = [arrivals, work, completions].iter().all(is_unbounded)
-            && !controller.demand.has_duration()
-            && pool.recent_changes == 0.0;
-        let first_guess = (to_float(waiting.low) / setting.concurrency).floor().min(BLIND_GROWTH * pool.size);
-        let size = decision.size.max(if are_baselines { first_guess } else { 0.0 });
+        let has_complete_rates = !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
+        let decision = decide(controller, checks.as_deref(), setting, waiting, running, has_complete_rates);
+        let first_guess = size_for_first_samples(&controller.demand, setting, readings, waiting);
+        let size = decision.size.max(first_guess);
         let size = Interval::point(to_quantity(size.min(MAX_WORKERS)));
         Some(Recommendation {
             at: moment.window_end(),
@@ -415,10 +392,61 @@ impl Scaler {
             keeps_size: size == current,
             brake: (brake.is_some() && decision.brakes != *is_braked).then(|| BrakeChange {
                 engages: decision.brakes,
-                waits: (to_real_seconds(decision.expected_wait), to_real_seconds(setting.wait)),
+                waits: (to_real_seconds(decision.expected_wait, time), to_real_seconds(setting.wait, time)),
             }),
         })
     }
+}
+
+/// Runs the goal's controller on the numbers of waiting and running jobs. If the readings or the rates are in
+/// doubt, the controller gets no upper bound, so that it removes no workers.
+fn decide(
+    controller: &mut GoalController,
+    checks: Option<&Checks>,
+    setting: Setting<'_>,
+    waiting: Interval,
+    running: Option<Interval>,
+    has_complete_rates: bool,
+) -> Decision {
+    let is_doubtful = waiting.is_unbounded()
+        || running.is_some_and(Interval::is_unbounded)
+        || checks.is_some_and(|checks| checks.audit.has_doubts(setting.now));
+    let lacks_completions = checks.is_some_and(|checks| checks.lacks_completions);
+    // Without completions there is no job duration, so each running or waiting job gets a slot.
+    if let Some(running) = running
+        && lacks_completions
+    {
+        let jobs = running.plus(waiting);
+        let most = (!is_doubtful).then(|| to_float(jobs.high));
+        controller.decide_without_counts(setting, to_float(jobs.low), most)
+    } else {
+        let most = (!is_doubtful && has_complete_rates).then(|| to_float(waiting.high));
+        controller.decide(setting, to_float(waiting.low), most)
+    }
+}
+
+/// Returns the size for the waiting jobs while the counters have only their first samples, or else zero
+/// (ANA-G7). Those samples are only baselines, and the next ones may come too late. So the pool grows once,
+/// by a limited factor.
+fn size_for_first_samples(
+    demand: &Demand,
+    setting: Setting<'_>,
+    readings: [IndicatorReading; 4],
+    waiting: Interval,
+) -> f64 {
+    let [arrivals, work, completions, _] = readings;
+    let is_baseline = |counter: &IndicatorReading| counter.value().is_some_and(Interval::is_unbounded);
+    let are_first_samples = [arrivals, work, completions].iter().all(is_baseline) && !demand.has_duration();
+    if are_first_samples && setting.pool.recent_changes == 0.0 {
+        (to_float(waiting.low) / setting.concurrency).floor().min(BLIND_GROWTH * setting.pool.size)
+    } else {
+        0.0
+    }
+}
+
+/// Converts the model's seconds to real ones, rounded to a tenth.
+fn to_real_seconds(model_seconds: f64, time: ModelTime) -> Quantity {
+    to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0)
 }
 
 /// Learns from a window's readings of arrivals, work, completions and backlog, and sets the pace in `setting`.
@@ -439,6 +467,7 @@ fn learn_demand(
     {
         samples.arrivals = None;
     }
+
     let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
     let finished = if is_count_frozen { None } else { samples.finished };
@@ -451,6 +480,7 @@ fn learn_demand(
         setting.wait,
         setting.pool.ready() * setting.concurrency,
     );
+
     // Until a rate is measured, it is a guess from the first count, which may cover an outage.
     if let Some(checks) = checks.as_deref()
         && demand.measured == 0.0
@@ -460,23 +490,25 @@ fn learn_demand(
     let workload = WorkloadReadings { work, completions, backlog };
     setting.pace = checks.map(|checks| checks.observe(samples, workload, demand, *setting));
 
-    // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
-    let have_jobs_finished =
-        completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
-    // The last backlog value is held for a while after its engine stops, and then shows no running jobs.
-    let has_stopped = [arrivals, completions]
-        .iter()
-        .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
-    // In both cases, from rules 4 on, drop the estimate of running jobs, whose age stands in for the
-    // duration.
-    if rules.tracks_senders()
-        && (have_jobs_finished || has_stopped)
-        && !demand.has_duration()
-        && samples.running.is_none()
-    {
+    // Without a duration or a gauge, the age of the jobs that are believed to run is used as the duration.
+    // From rules 4 on, that estimate is dropped if the readings contradict it.
+    let uses_age_as_duration = !demand.has_duration() && samples.running.is_none();
+    if rules.tracks_senders() && uses_age_as_duration && have_first_jobs_ended(arrivals, completions) {
         demand.running = 0.0;
         demand.backlog = 0.0;
     }
+}
+
+/// Returns whether the counters show that the jobs which were seen first no longer run (ANA-G2).
+fn have_first_jobs_ended(arrivals: IndicatorReading, completions: IndicatorReading) -> bool {
+    // A lower bound gives no duration, but it shows that some jobs have finished.
+    let have_jobs_finished =
+        completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
+    // The last backlog value is held for a while after its engine stops, and then shows no running jobs.
+    let has_engine_stopped = [arrivals, completions]
+        .iter()
+        .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
+    have_jobs_finished || has_engine_stopped
 }
 
 impl Model {

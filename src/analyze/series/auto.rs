@@ -260,6 +260,13 @@ impl JumpDetector {
             return new;
         }
         // AUTO-6: a new jump is not reported if similar steps began at this time on earlier days.
+        let is_scheduled = self.start_jump(at, value, forecast);
+        if is_scheduled { DetectorVerdict::QUIET } else { new }
+    }
+
+    /// Starts tracking a jump from `forecast` to `value`. Returns whether similar steps began at this time on
+    /// enough earlier days to be a schedule.
+    fn start_jump(&mut self, at: UnixMillis, value: f64, forecast: f64) -> bool {
         let step = Step { at, size: value - forecast, days: 1 };
         let similar_steps = self.steps.iter().filter(|earlier| step.repeats(**earlier));
         let days = similar_steps.map(|earlier| earlier.days).max().unwrap_or(0);
@@ -274,7 +281,7 @@ impl JumpDetector {
             is_scheduled,
             step: Some(step),
         });
-        if is_scheduled { DetectorVerdict::QUIET } else { new }
+        is_scheduled
     }
 
     fn remember(&mut self, step: Step) {
