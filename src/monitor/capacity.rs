@@ -89,6 +89,16 @@ impl ReportCapacity {
             return (WindowSummary { series: series.collect() }, left_out);
         }
         let candidates = self.rank_candidates(series.zip(sizes), priority_sources, rules);
+        let summary = self.take_candidates(candidates, &mut left_out);
+        (summary, left_out)
+    }
+
+    /// Takes the ranked candidates that fit, and counts the others by source in `left_out`.
+    fn take_candidates(
+        self,
+        candidates: Vec<CandidateSeries>,
+        left_out: &mut BTreeMap<SourceId, usize>,
+    ) -> WindowSummary {
         let named_count = candidates.partition_point(|candidate| !candidate.is_other);
         // Reserve capacity for the sources that no policy names, but no more than they need.
         let others = &candidates[named_count..];
@@ -114,7 +124,7 @@ impl ReportCapacity {
                 }
             }
         }
-        (WindowSummary { series: series.into_iter().collect() }, left_out)
+        WindowSummary { series: series.into_iter().collect() }
     }
 
     /// Orders series for admission to a report: those of `priority_sources` before the others, and then by

@@ -156,6 +156,19 @@ struct MetricSeries<'a> {
 }
 
 impl<'a> MetricSeries<'a> {
+    /// Returns the longest export interval of these series, or the longest tracked one if none is known.
+    /// `lost_at` is when their source last lost data, and `length` is that of a window.
+    fn slowest_interval(&self, lost_at: UnixMillis, length: Millis) -> Millis {
+        let mut interval = self.interval;
+        for (_, timing) in &self.unsampled {
+            // Overdue series count too, because the lost data may have been their export.
+            let may_be_slow = timing.time < lost_at;
+            let assumed = may_be_slow.then(|| longest_interval(length));
+            interval = interval.max(timing.shortest_interval().or(assumed));
+        }
+        interval.unwrap_or(longest_interval(length))
+    }
+
     fn keys(&self) -> impl Iterator<Item = &'a SeriesKey> {
         self.sampled.iter().copied().chain(self.unsampled.iter().map(|(entry, _)| &*entry.key))
     }
@@ -253,16 +266,7 @@ impl ExportTracker {
     ) -> SummariesByKind {
         let end = window.end_time(length);
         let metrics = group_by_metric(entries, window.start(length));
-        let mut awaited = SummariesByKind::new();
-        if let Some(mut inherited) = self.inherited.take() {
-            // Keep the intervals from before the restart until the source has had time for two exports, which
-            // a series needs to show its interval.
-            let needed = longest_interval(length).times(2);
-            inherited
-                .retain(|source, _| end.since(self.last_data_loss_time(source, has_quota(source))) < needed);
-            self.measured = Some(merge_export_intervals(inherited.clone(), &metrics, length));
-            self.inherited = Some(inherited);
-        }
+        self.update_inherited_intervals(&metrics, &has_quota, end, length);
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let sampled_pooled_metrics: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
@@ -273,49 +277,69 @@ impl ExportTracker {
             .iter()
             .map(|(_, added, before)| metrics_read_by_both(&metrics, added, before))
             .collect();
+
+        let mut awaited = SummariesByKind::new();
         for ((source, name), metric) in metrics {
             // Missing series matter only if the window has other samples that would be summed without them.
             if metric.sampled.is_empty() && !sampled_pooled_metrics.contains(name) {
                 continue;
             }
-            let mut interval = metric.interval;
-            let lost_at = self.last_data_loss_time(source, has_quota(source));
             for (entry, timing) in &metric.unsampled {
-                // Overdue series count here too, because the lost data may have been their export.
-                let may_be_slow = timing.time < lost_at;
-                let assumed = may_be_slow.then(|| longest_interval(length));
-                interval = interval.max(timing.shortest_interval().or(assumed));
                 if let Some(state) =
                     timing.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
                 {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }
             }
-            // Allow 1/16 of the interval for jitter in the exporter's timer.
-            let is_within =
-                |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
-            let interval = interval.unwrap_or(longest_interval(length));
+
+            let lost_at = self.last_data_loss_time(source, has_quota(source));
+            let interval = metric.slowest_interval(lost_at, length);
             let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
             // Less than one interval after a loss or a start, the metric may have series that are still
             // unknown.
-            if is_within(lost_at, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
+            let longest_known = inherited.map_or(interval, |inherited| interval.max(*inherited));
+            if is_within_interval(end.since(lost_at), longest_known) {
                 awaited.extend([unseen_metric_entry(source, name)]);
             }
+
             // A new selector may match series that have not exported since it was added and that are slower
             // than any known series. Only the values that it matches become lower bounds.
             for ((since, added, _), widened) in self.added.iter().zip(&widened_by_change) {
                 let is_wider = widened.contains(name);
                 let wait =
                     if is_wider { longest_interval(length) } else { length.times(LONGEST_INTERVAL_WINDOWS) };
-                let newly_selected = metric
-                    .sampled
-                    .iter()
-                    .filter(|key| is_within(*since, interval.max(wait)) && added.is_read_by_selector(key));
-                awaited.extend(newly_selected.map(|key| lower_bound_entry((*key).clone())));
+                if is_within_interval(end.since(*since), interval.max(wait)) {
+                    let newly_selected = metric.sampled.iter().filter(|key| added.is_read_by_selector(key));
+                    awaited.extend(newly_selected.map(|key| lower_bound_entry((*key).clone())));
+                }
             }
         }
         awaited
     }
+
+    /// Expires the export intervals from before the restart, and merges the others with those of `metrics`.
+    fn update_inherited_intervals(
+        &mut self,
+        metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
+        has_quota: impl Fn(&SourceId) -> bool,
+        end: UnixMillis,
+        length: Millis,
+    ) {
+        if let Some(mut inherited) = self.inherited.take() {
+            // Keep the intervals from before the restart until the source has had time for two exports, which
+            // a series needs to show its interval.
+            let needed = longest_interval(length).times(2);
+            inherited
+                .retain(|source, _| end.since(self.last_data_loss_time(source, has_quota(source))) < needed);
+            self.measured = Some(merge_export_intervals(inherited.clone(), metrics, length));
+            self.inherited = Some(inherited);
+        }
+    }
+}
+
+/// Returns whether less than one export interval has `elapsed`, with 1/16 of it allowed for timer jitter.
+fn is_within_interval(elapsed: Millis, interval: Millis) -> bool {
+    elapsed.times(16) < interval.times(15)
 }
 
 /// Groups series by source and metric name. `start` is the start of the window that has just closed.

@@ -30,6 +30,7 @@ impl Monitor {
         if batch.may_have_overflow && self.parameters.rules.tracks_senders() {
             self.record_overflows(batch, now);
         }
+
         let mut points = batch.points_in_context().peekable();
         // Most requests contain a single source, so accepted points are added to its counters only when the
         // source changes. No source has an empty name.
@@ -53,20 +54,12 @@ impl Monitor {
                     // Flush the count first, because a source gets its own counters only once one of its
                     // points is accepted.
                     self.count_accepted(source, std::mem::take(&mut uncounted_accepted));
-                    *ingested.rejected.entry(reason).or_default() += 1;
-                    let key = point.series_key();
-                    self.record_refused_point(&key, point.sample.time.to_millis(), reason, now);
-                    let SeriesKey { source, name, .. } = key;
-                    self.count_refused(Some(&source), reason, 1);
-                    ingested.examples.entry(reason).or_insert_with(|| {
-                        let clock_offset = describe_clock_offset(point.sample.time.to_millis(), reason, now);
-                        let text = reason.format_example(&name, source.as_str()) + &clock_offset;
-                        RefusalExample { source: Some(source), text }
-                    });
+                    self.refuse_point(&point, reason, now, &mut ingested);
                 }
             }
         }
         self.count_accepted(source, uncounted_accepted);
+
         for (point, bounds) in batch.bounds() {
             self.catalog.set_bounds(point.source(), point.name(), bounds);
         }
@@ -74,6 +67,26 @@ impl Monitor {
             self.tally.record_example(source.as_ref(), *reason, text);
         }
         ingested
+    }
+
+    /// Records a refused point as a loss, counts it, and keeps the request's first example for each reason.
+    fn refuse_point(
+        &mut self,
+        point: &BatchPoint<'_>,
+        reason: RefusalReason,
+        now: UnixMillis,
+        ingested: &mut IngestOutcome,
+    ) {
+        *ingested.rejected.entry(reason).or_default() += 1;
+        let key = point.series_key();
+        self.record_refused_point(&key, point.sample.time.to_millis(), reason, now);
+        let SeriesKey { source, name, .. } = key;
+        self.count_refused(Some(&source), reason, 1);
+        ingested.examples.entry(reason).or_insert_with(|| {
+            let clock_offset = describe_clock_offset(point.sample.time.to_millis(), reason, now);
+            let text = reason.format_example(&name, source.as_str()) + &clock_offset;
+            RefusalExample { source: Some(source), text }
+        });
     }
 
     /// Records a loss for each selected metric whose overflow series has risen. An OpenTelemetry SDK counts

@@ -70,26 +70,9 @@ impl<'a> SeriesCombiner<'a> {
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
         self.has_end_marker |= marker.is_some();
-        self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
-        // A process that has exported twice is long-running, even if an outage has hidden its interval.
-        let has_second_export =
-            (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
-        self.has_regular_sender |=
-            stream.gaps.interval(window.closing.lookback).is_some() || has_second_export;
-        if stream.is_recent_counter(window.closing) {
-            self.recent_times.push(stream.newest);
-        }
         let interval = stream.established_interval(window);
-        self.longest_interval = self.longest_interval.max(interval);
-        if stream.was_reset_in(window.closing) {
-            self.reset_senders.push(window.key.sender);
-        }
-        if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
-            // A counter whose first increase is unknown predates this replica, so its process is long-running
-            // and must export again within the longest interval.
-            let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
-            self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
-        }
+        self.record_timing(stream, interval, window);
+
         // A counter's last increase happened, even if the stream has ended since.
         if has_counter_sample || stream.is_live(window.closing) || stream.is_unreachable {
             let freshness = if has_counter_sample {
@@ -113,6 +96,30 @@ impl<'a> SeriesCombiner<'a> {
                 totals: stream.totals(window.key),
                 sampled,
             });
+        }
+    }
+
+    /// Records what a stream shows about its sender: how regularly it exports, and whether it has restarted
+    /// or must export again. `interval` is the stream's established export interval.
+    fn record_timing(&mut self, stream: &Stream, interval: Option<Millis>, window: &StreamWindow<'_>) {
+        self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
+        // A process that has exported twice is long-running, even if an outage has hidden its interval.
+        let has_second_export =
+            (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
+        self.has_regular_sender |=
+            stream.gaps.interval(window.closing.lookback).is_some() || has_second_export;
+        if stream.is_recent_counter(window.closing) {
+            self.recent_times.push(stream.newest);
+        }
+        self.longest_interval = self.longest_interval.max(interval);
+        if stream.was_reset_in(window.closing) {
+            self.reset_senders.push(window.key.sender);
+        }
+        if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
+            // A counter whose first increase is unknown predates this replica, so its process is long-running
+            // and must export again within the longest interval.
+            let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
+            self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
         }
     }
 
@@ -300,26 +307,29 @@ impl<'a> SeriesCombiner<'a> {
             let older = parts.filter(|part| Some(part.stream.newest) != newest);
             return older.map(amount).fold(Quantity::ZERO, Quantity::plus);
         }
+
         // Overdue streams may all have ended. In addition, each new stream either replaces one that has been
         // silent since it started, or is short-lived itself. So one candidate may have ended per new stream,
         // and the worst case takes the largest ones.
-        let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
-        let has_exported_once =
-            |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
         let latest_start = parts.clone().map(|part| part.stream.first).max();
-        let oldest_on_time =
-            parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
-        let new_streams = parts
-            .clone()
-            .filter(|part| has_exported_once(part) || Some(part.stream.first) > oldest_on_time)
-            .count();
         let is_candidate = |part: &&Part<'_>| {
-            has_exported_once(part) || (is_on_time(part) && Some(part.stream.newest) < latest_start)
+            let may_be_replaced = part.is_on_time() && Some(part.stream.newest) < latest_start;
+            part.may_be_short_lived() || may_be_replaced
         };
         let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
         candidates.sort_unstable_by(|one, other| other.cmp(one));
-        let overdue = parts.filter(|part| !is_on_time(part) && !has_exported_once(part)).map(amount);
-        overdue.chain(candidates.into_iter().take(new_streams)).fold(Quantity::ZERO, Quantity::plus)
+        let largest_candidates = candidates.into_iter().take(self.count_new_streams());
+        let overdue = parts.filter(|part| !part.is_on_time() && !part.may_be_short_lived()).map(amount);
+        overdue.chain(largest_candidates).fold(Quantity::ZERO, Quantity::plus)
+    }
+
+    /// Counts the streams that may be short-lived, or that started after the last sample of an on-time
+    /// stream.
+    fn count_new_streams(&self) -> usize {
+        let on_time = self.parts.iter().filter(|part| part.is_on_time());
+        let oldest_on_time = on_time.map(|part| part.stream.newest).min();
+        let is_new = |part: &&Part<'_>| part.may_be_short_lived() || Some(part.stream.first) > oldest_on_time;
+        self.parts.iter().filter(is_new).count()
     }
 
     /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.
@@ -343,24 +353,20 @@ impl<'a> SeriesCombiner<'a> {
         // If short tasks export once each, the series stays current until the next task is overdue.
         let expects_next_task = freshness == Freshness::Overdue
             && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
-        let mut growth = CombinedGrowth::default();
         let longest_interval =
             self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
         let duplicates = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
+
+        let mut growth = CombinedGrowth::default();
         for (index, part) in self.parts.iter().enumerate() {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
-            // A task that has exported once looks like a new worker until its second export is overdue. Without a
-            // start time, it is unknown when that is.
-            let may_continue = counter.is_undated
-                || counter.period == Millis::ZERO
-                || part.stream.has_periodic_sender
-                || part.stream.gaps.interval(closing.lookback).is_some()
-                || !is_overdue(closing.end().since(part.stream.newest), counter.period);
+            let may_continue = part.may_export_again(counter, closing);
             // If all senders are overdue, the series keeps the value of its newest window with samples.
             let keeps_last_value = freshness == Freshness::Overdue
                 && part.stream.newest >= newest_window
                 && (may_continue || expects_next_task);
-            let is_certain = part.freshness > Freshness::Overdue || keeps_last_value;
+            let is_certain = part.is_on_time() || keeps_last_value;
+
             if is_certain {
                 growth.newest = growth.newest.plus(counter.newest.value);
                 growth.doubtful = growth.doubtful.plus(counter.doubtful.value);
@@ -370,12 +376,10 @@ impl<'a> SeriesCombiner<'a> {
             if (is_certain || may_continue)
                 && let Some(values) = &mut values
             {
-                values.add(
-                    counter,
-                    is_certain,
-                    part.period_of_values(counter, longest_interval).max(closing.length),
-                );
+                let period = part.period_of_values(counter, longest_interval).max(closing.length);
+                values.add(counter, is_certain, period);
             }
+
             growth.lacks_rates |= counter.is_undated;
             // During a deploy, count only one of a worker and its replacement.
             if !duplicates.contains(&index) {
@@ -423,6 +427,27 @@ impl<'a> SeriesCombiner<'a> {
 }
 
 impl Part<'_> {
+    fn is_on_time(&self) -> bool {
+        self.freshness > Freshness::Overdue
+    }
+
+    /// Returns whether the stream has exported only once, and is no longer on time.
+    fn may_be_short_lived(&self) -> bool {
+        !self.is_on_time() && self.stream.first == self.stream.newest
+    }
+
+    /// Returns whether the sender of this part's `counter` may be a worker that exports again, and not a task
+    /// that exports once.
+    fn may_export_again(&self, counter: &Counter, closing: &Closing<'_>) -> bool {
+        // A task looks like a new worker until its second export is overdue. Without a start time, it is
+        // unknown when that is.
+        let is_due_time_unknown = counter.is_undated || counter.period == Millis::ZERO;
+        is_due_time_unknown
+            || self.stream.has_periodic_sender
+            || self.stream.gaps.interval(closing.lookback).is_some()
+            || !is_overdue(closing.end().since(self.stream.newest), counter.period)
+    }
+
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
     fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
         let elapsed = counter.newest_pace().elapsed;

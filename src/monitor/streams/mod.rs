@@ -302,18 +302,13 @@ impl SenderStreams {
         entry: &SeriesEntry,
         index: &SeriesIndex,
     ) -> Option<UnixMillis> {
-        let is_complete = || closing.losses.is_complete(&entry.key, closing.has_quota);
-        // An earlier export proves that the counter was absent only if none of its points was lost. A later
-        // downtime does not change that, but losses are remembered for only one lookback.
-        let was_fully_received = |export: &Export| {
-            export.at > closing.end().minus(closing.lookback)
-                && closing.losses.is_complete_but_for_downtime(&entry.key, closing.has_quota)
-        };
         let earlier = self
             .exports
             .earlier(key.sender)
-            .filter(|earlier| is_complete() || was_fully_received(&earlier.export));
+            .filter(|earlier| is_fully_received(earlier.export, entry, closing));
+        // Only an export of the same process shows that this process did not have the counter yet.
         let own = if key.sender.is_one_process() { earlier } else { None };
+
         // The stream started while the monitor was running, and cannot have been evicted.
         if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
             let start = key.start.to_millis();
@@ -324,36 +319,33 @@ impl SenderStreams {
                 (None, None) => start,
             });
         }
-        // Prometheus sends a metric's type later than its samples, so a counter may have arrived as a gauge.
-        let may_be_old = || entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge);
-        let is_same_target = |earlier: Export| match earlier.labels {
-            Some(SenderId::UNKNOWN) => true, // The sender is not scraped, so it has no target labels.
-            // A name with a colon is that of a recording rule, which can start to copy an old total at any time.
-            Some(_) => {
-                export.is_some_and(|export| export.labels == earlier.labels) && !entry.key.name.contains(':')
-            }
-            None => false,
-        };
+
         let (time, first) = totals.samples.values_by_time().next()?;
         // A target that joins those that are already scraped has usually just started.
         let has_joined = earlier.is_none()
             && export.is_some()
             && key.start == UnixNanos::ZERO
             && self.exporting_since.is_some_and(|since| since < closing.oldest_live());
-        if has_joined && first.value > Quantity::ZERO && is_complete() && !may_be_old() {
+        if has_joined
+            && first.value > Quantity::ZERO
+            && closing.losses.is_complete(&entry.key, closing.has_quota)
+            && !may_have_older_total(entry, index)
+        {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
         }
+
         // Without a usable start time, only the same process's earlier export can show that the counter is
         // new.
         let own = own?;
-        if own.has_evicted_counter || may_be_old() || !is_same_target(own.export) {
+        if own.has_evicted_counter
+            || may_have_older_total(entry, index)
+            || !is_same_target(own.export, export, entry)
+        {
             return None;
         }
         // An exporter can also start to show an old total, so the first value must fit a credible rate.
         let period = time.to_millis().since(own.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
-        let largest_credible =
-            Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
-        if first.value > largest_credible {
+        if first.value > largest_credible_first_value(period) {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
             return None;
         }
@@ -367,25 +359,7 @@ impl SenderStreams {
         closing: &Closing<'_>,
         index: &mut SeriesIndex,
     ) -> BTreeMap<SourceId, u64> {
-        let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
-        let mut buckets = 0;
-        self.streams.retain(|key, stream| {
-            // A total is the baseline of the next increase. A regular counter shows that its successor is
-            // long-running, and not a task that exports once.
-            let is_kept = stream.has_total() || stream.is_regular_counter(closing);
-            let is_needed = stream.is_live(closing)
-                || stream.is_unreachable
-                || stream.may_be_slow_level(closing)
-                || stream.is_recent_counter(closing)
-                || (is_kept && stream.newest >= idle_since);
-            if is_needed {
-                buckets += stream.bucket_count();
-            } else if stream.has_total() {
-                index.forget_stream(key.series, key.start);
-                self.exports.record_evicted_counter(key.sender);
-            }
-            is_needed
-        });
+        let buckets = self.remove_unneeded(closing, index);
         let mut lost = BTreeMap::new();
         if quota::fits(self.streams.len(), buckets, self.limit) {
             return lost;
@@ -410,6 +384,30 @@ impl SenderStreams {
             }
         }
         lost
+    }
+
+    /// Removes the streams that are no longer needed. Returns the number of histogram buckets in the others.
+    fn remove_unneeded(&mut self, closing: &Closing<'_>, index: &mut SeriesIndex) -> usize {
+        let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
+        let mut buckets = 0;
+        self.streams.retain(|key, stream| {
+            // A total is the baseline of the next increase. A regular counter shows that its successor is
+            // long-running, and not a task that exports once.
+            let is_kept = stream.has_total() || stream.is_regular_counter(closing);
+            let is_needed = stream.is_live(closing)
+                || stream.is_unreachable
+                || stream.may_be_slow_level(closing)
+                || stream.is_recent_counter(closing)
+                || (is_kept && stream.newest >= idle_since);
+            if is_needed {
+                buckets += stream.bucket_count();
+            } else if stream.has_total() {
+                index.forget_stream(key.series, key.start);
+                self.exports.record_evicted_counter(key.sender);
+            }
+            is_needed
+        });
+        buckets
     }
 
     /// Returns the streams that have a sample since `time`, and have not ended.
@@ -439,6 +437,42 @@ impl SenderStreams {
     pub(crate) fn len(&self) -> usize {
         self.streams.len()
     }
+}
+
+/// Returns whether no point of an `earlier` export was lost. Only then does it prove that the series of
+/// `entry` was absent.
+fn is_fully_received(earlier: Export, entry: &SeriesEntry, closing: &Closing<'_>) -> bool {
+    // A later downtime does not affect the export, but losses are remembered for only one lookback.
+    let are_losses_remembered = earlier.at > closing.end().minus(closing.lookback);
+    closing.losses.is_complete(&entry.key, closing.has_quota)
+        || (are_losses_remembered
+            && closing.losses.is_complete_but_for_downtime(&entry.key, closing.has_quota))
+}
+
+/// Returns whether a counter that seems new may have been received before, in an evicted stream or as a
+/// gauge. Prometheus sends a metric's type later than its samples, so a counter can first arrive as a gauge.
+fn may_have_older_total(entry: &SeriesEntry, index: &SeriesIndex) -> bool {
+    entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge)
+}
+
+/// Returns whether the series of `entry`, which arrived in the `current` export, comes from the same scrape
+/// target as the `earlier` export. A recording rule's series never does.
+fn is_same_target(earlier: Export, current: Option<&Export>, entry: &SeriesEntry) -> bool {
+    match earlier.labels {
+        Some(SenderId::UNKNOWN) => true, // The sender is not scraped, so it has no target labels.
+        Some(_) => {
+            // A recording rule can start to copy an old total at any time.
+            let is_recording_rule = entry.key.name.contains(':');
+            current.is_some_and(|current| current.labels == earlier.labels) && !is_recording_rule
+        }
+        None => false,
+    }
+}
+
+/// Returns the most events that a new counter is believed to have counted within `period`.
+fn largest_credible_first_value(period: Millis) -> Quantity {
+    let seconds = period.as_millis().div_ceil(1_000);
+    Quantity::from_u64(seconds.saturating_mul(MAX_FIRST_RATE))
 }
 
 #[cfg(test)]
