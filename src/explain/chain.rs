@@ -110,17 +110,7 @@ pub(crate) fn explain(
         ),
         (None, Some(evaluation)) => {
             let mut walk = ChainWalk::new(cycle, evaluation, index, local);
-            let mut obstacle = walk.first_obstacle();
-            obstacle = walk.with_unknown_pause(obstacle);
-            obstacle.step.detail.extend(walk.undo_note());
-            // The page outlasts the symptom, so every reason of the policy must mention it.
-            if walk.has_paused_its_target() && walk.would_page() {
-                obstacle.step.detail +=
-                    "; this policy has paused its target, and pages while it stays paused";
-                obstacle
-                    .next
-                    .get_or_insert_with(|| "fix the cause, then resume the target in the engine".to_owned());
-            }
+            let obstacle = first_obstacle_with_notes(&mut walk);
             (walk.steps, obstacle)
         }
     };
@@ -144,6 +134,19 @@ pub(crate) fn explain(
         stopped: is_target_stopped(cycle, policy),
         steps,
     }
+}
+
+/// Walks the chain to its first obstacle, and adds notes on a pause or an undo of the policy's target.
+fn first_obstacle_with_notes(walk: &mut ChainWalk<'_>) -> Box<Obstacle> {
+    let mut obstacle = walk.first_obstacle();
+    obstacle = walk.with_unknown_pause(obstacle);
+    obstacle.step.detail.extend(walk.undo_note());
+    // The page outlasts the symptom, so every reason of the policy must mention it.
+    if walk.has_paused_its_target() && walk.would_page() {
+        obstacle.step.detail += "; this policy has paused its target, and pages while it stays paused";
+        obstacle.next.get_or_insert_with(|| "fix the cause, then resume the target in the engine".to_owned());
+    }
+    obstacle
 }
 
 /// Returns whether one burst of the events of `series` may have met the condition of the policy at `index`.

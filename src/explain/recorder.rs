@@ -24,7 +24,8 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_knowledge::{
-    log::change::{FoldChange, MergedWindow},
+    log::change::{FoldChange, MergedWindow, PolicyChange},
+    operator_request::OperatorAction,
     windows::snapshot::Finality,
 };
 use quorate_monitor::Catalog;
@@ -214,15 +215,12 @@ impl DecisionRecorder {
     ) -> BlockRecord {
         let mut history =
             HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
-        let is_change = |change: &FoldChange| matches!(change, FoldChange::PoliciesChanged(_));
-        let last_change = folded.changes.iter().rposition(is_change);
+        let last_change = folded.changes.iter().rposition(is_policy_change);
         // The state has only the block's last policies, so a window that closed before a policy change cannot
         // be evaluated. The exception is a single batch of pattern members, which changes no other policy.
-        let is_one_member_batch = last_change == folded.changes.iter().position(is_change)
-            && folded.changes.iter().any(
-                |change| matches!(change, FoldChange::PoliciesChanged(policies) if !policies.is_signed()),
-            );
+        let is_one_member_batch = has_only_one_member_batch(&folded.changes);
         let genesis_before_batch = is_one_member_batch.then(|| self.follow_configuration(cycle));
+
         let mut last_request = None;
         let mut policies_to_explain = BTreeSet::new();
         let mut has_cycle = false;
@@ -231,32 +229,28 @@ impl DecisionRecorder {
             history.add_change(change, self.evaluation.as_ref());
             if let FoldChange::WindowClosed(window) = change {
                 self.record_outage(window, &mut history);
-            }
-            if let FoldChange::WindowClosed(window) = change
-                && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
-                && (is_one_member_batch || last_change < Some(position))
-            {
-                let evaluation = match &genesis_before_batch {
-                    Some(before) if Some(position) < last_change => {
-                        self.evaluate_before_batch(window, result, cycle, before)
-                    }
-                    Some(_) | None => {
-                        thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
-                        Evaluation::new(window, result, cycle, &self.genesis, self.evaluation.take())
-                    }
-                };
-                self.record_cycle(cycle, evaluation, result, &mut history);
-                has_cycle = true;
+                let can_be_evaluated = is_one_member_batch || last_change < Some(position);
+                if can_be_evaluated
+                    && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
+                {
+                    let evaluation = match &genesis_before_batch {
+                        Some(before) if Some(position) < last_change => {
+                            self.evaluate_before_batch(window, result, cycle, before)
+                        }
+                        Some(_) | None => {
+                            thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
+                            Evaluation::new(window, result, cycle, &self.genesis, self.evaluation.take())
+                        }
+                    };
+                    self.record_cycle(cycle, evaluation, result, &mut history);
+                    has_cycle = true;
+                }
             } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
                 last_request = Some(&logged.request().request);
             } else if let FoldChange::PoliciesChanged(change) = change {
-                let after = cycle.state().genesis();
                 let is_last = last_change == Some(position);
                 if change.is_signed() {
-                    // Only the block's last change leads to `after`, so only that one can have a diff.
-                    let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
-                    history.add_policy_change(change, last_request, &self.genesis, diff);
-                    self.reset_for_new_policies(cycle);
+                    self.record_signed_change(cycle, change, is_last, last_request, &mut history);
                 } else {
                     history.add_member_change(change, genesis_before_batch.as_ref().unwrap_or(&self.genesis));
                 }
@@ -272,23 +266,47 @@ impl DecisionRecorder {
             }
         }
         self.record_vetoes(cycle, results, &mut history);
+
         let mut record = BlockRecord { entries: history.entries, thresholds, ..BlockRecord::default() };
-        // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
-        if self.confirmed_evaluation().is_some() {
-            let count = self.genesis.policies.len();
-            // `recorded` is cleared whenever all reasons must be stored again.
-            record.is_complete = self.recorded.len() != count;
-            self.recorded.resize(count, RecordedReason::default());
-            // A cycle or an operator's request can change any policy's reason.
-            if record.is_complete || has_cycle || last_request.is_some() {
-                policies_to_explain = (0..count).collect();
-            }
-            record.reasons = policies_to_explain
-                .into_iter()
-                .filter_map(|index| self.reason_if_changed(cycle, index))
-                .collect();
+        // A cycle or an operator's request can change any policy's reason.
+        let affects_all_policies = has_cycle || last_request.is_some();
+        if affects_all_policies {
+            policies_to_explain = (0..self.genesis.policies.len()).collect();
         }
+        self.add_changed_reasons(cycle, policies_to_explain, &mut record);
         record
+    }
+
+    /// Records a policy change that operators signed. `is_last` is whether it is the block's last one, and
+    /// `request` is the operator request that was logged just before it.
+    fn record_signed_change(
+        &mut self,
+        cycle: &Cycle,
+        change: &PolicyChange,
+        is_last: bool,
+        request: Option<&OperatorAction>,
+        history: &mut HistoryBuilder<'_>,
+    ) {
+        // Only the block's last change leads to the current genesis, so only that one can have a diff.
+        let diff = is_last.then(|| (self.render_diff)(&self.genesis, cycle.state().genesis()));
+        history.add_policy_change(change, request, &self.genesis, diff);
+        self.reset_for_new_policies(cycle);
+    }
+
+    /// Adds to `record` the reasons that have changed among the policies at the indexes in `candidates`, or
+    /// those of all policies if a complete record is due.
+    fn add_changed_reasons(&mut self, cycle: &Cycle, candidates: BTreeSet<usize>, record: &mut BlockRecord) {
+        // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
+        if self.confirmed_evaluation().is_none() {
+            return;
+        }
+        let count = self.genesis.policies.len();
+        // `recorded` is cleared whenever all reasons must be stored again.
+        record.is_complete = self.recorded.len() != count;
+        self.recorded.resize(count, RecordedReason::default());
+        let indexes = if record.is_complete { (0..count).collect() } else { candidates };
+        record.reasons =
+            indexes.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
     }
 
     fn reset_for_new_policies(&mut self, cycle: &Cycle) {
@@ -422,13 +440,17 @@ impl DecisionRecorder {
         if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
             self.repeat_all_reasons();
         }
-        // An end stays in doubt only until its deadline, or until samples return.
-        self.unobserved_ends.retain(|name, until| {
-            let genesis = state.genesis();
-            let Some(index) = genesis.policy_index(name) else { return false };
-            window.closed_at <= *until && may_lack_samples(&genesis.policies[index], &evaluation, index)
-        });
+        self.expire_unobserved_ends(state.genesis(), &evaluation);
         self.evaluation = Some(evaluation);
+    }
+
+    /// Forgets each symptom's doubtful end once its deadline has passed or its samples have returned.
+    fn expire_unobserved_ends(&mut self, genesis: &Genesis, evaluation: &Evaluation) {
+        self.unobserved_ends.retain(|name, until| {
+            let Some(index) = genesis.policy_index(name) else { return false };
+            evaluation.window.closed_at <= *until
+                && may_lack_samples(&genesis.policies[index], evaluation, index)
+        });
     }
 
     /// Adds the entry for a symptom that has ended. It depends only on the log, so all replicas add the same one.
@@ -560,4 +582,16 @@ fn changed_target(change: &FoldChange) -> Option<&TargetId> {
     } else {
         None
     }
+}
+
+const fn is_policy_change(change: &FoldChange) -> bool {
+    matches!(change, FoldChange::PoliciesChanged(_))
+}
+
+/// Returns whether a block changes the policies exactly once, and only by a batch of pattern members.
+fn has_only_one_member_batch(changes: &[FoldChange]) -> bool {
+    let mut policy_changes = changes.iter().filter(|change| is_policy_change(change));
+    let is_member_batch =
+        matches!(policy_changes.next(), Some(FoldChange::PoliciesChanged(change)) if !change.is_signed());
+    is_member_batch && policy_changes.next().is_none()
 }

@@ -89,15 +89,7 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                // At the wanted size, a lasting symptom is a fault only if the policy raised the pool against
-                // a load, or was meant to end the symptom. Other conditions may describe an idle pool.
-                let is_above =
-                    matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
-                let is_raise = (wanted >= initial && is_above) || (wanted > initial && self.was_raised());
-                let answers_load = is_raise
-                    && action.controls.judged != SuccessCriterion::ByNothing
-                    && !self.restores_capacity(action);
-                let is_symptom_a_fault = answers_load || self.should_end_symptom(action);
+                let is_symptom_a_fault = self.is_symptom_a_fault_at(action, wanted, initial);
                 change_if(is_possible, if is_symptom_a_fault { Demand::BeyondLimit } else { Demand::Met })
             }
             ActionKind::Scale => {
@@ -123,6 +115,18 @@ impl ChainWalk<'_> {
             | ActionKind::Choose(_)
             | ActionKind::Notify => return None,
         })
+    }
+
+    /// Returns whether a symptom that lasts at the `wanted` size is a fault. It is if the policy raised the
+    /// pool against a load, or was meant to end the symptom. Other conditions may describe an idle pool.
+    fn is_symptom_a_fault_at(&self, action: &PolicyAction, wanted: u32, initial: u32) -> bool {
+        let is_above =
+            matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
+        let is_raise = (wanted >= initial && is_above) || (wanted > initial && self.was_raised());
+        let answers_load = is_raise
+            && action.controls.judged != SuccessCriterion::ByNothing
+            && !self.restores_capacity(action);
+        answers_load || self.should_end_symptom(action)
     }
 
     /// Returns whether a notification was planned for this occurrence of the symptom, and was delivered.

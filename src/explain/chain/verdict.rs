@@ -116,30 +116,39 @@ impl ChainWalk<'_> {
     fn judge_finding(&self) -> Option<Judgement> {
         let action = self.policy.action.as_ref()?;
         let Some(finding) = self.symptom() else {
-            // A pending symptom is listed only if it never matures, which means that gaps keep restarting it.
-            if self.cycle.pending_symptom(self.index).is_some()
-                && self.would_respond()
-                && !self.can_wait(action)
-            {
-                return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
-            }
-            // Without a new and certain decision, the previous verdict stays.
-            let is_doubtful = self.evaluation.finding(self.index).is_some();
-            if self.awaits_new_samples() || is_doubtful {
-                return Some(Judgement::new(Verdict::Unchanged, None));
-            }
-            return None;
+            return self.judge_without_symptom(action);
         };
         if matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
             && self.goal_fault().is_none()
         {
             return None;
         }
-        let target = || Subject::Target(action.target.to_string());
         let mut judgement = self.judge_symptom(action);
         // A model has a new finding in every window, so its start time means nothing.
         judgement.since = (finding.symptom != Symptom::Capacity).then_some(finding.since);
-        // Problems are linked by key, and a key without a problem is ignored. So all candidates are listed.
+        self.link_problems(action, &mut judgement);
+        Some(judgement)
+    }
+
+    /// Judges a policy that has no proven symptom. Returns `None` if nothing needs to change.
+    fn judge_without_symptom(&self, action: &PolicyAction) -> Option<Judgement> {
+        // A pending symptom is listed only if it never matures, which means that gaps keep restarting it.
+        if self.cycle.pending_symptom(self.index).is_some() && self.would_respond() && !self.can_wait(action)
+        {
+            return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
+        }
+        // Without a new and certain decision, the previous verdict stays.
+        let is_doubtful = self.evaluation.finding(self.index).is_some();
+        if self.awaits_new_samples() || is_doubtful {
+            return Some(Judgement::new(Verdict::Unchanged, None));
+        }
+        None
+    }
+
+    /// Adds the problems that may be causes or consequences of `judgement`. Problems are linked by key, and a
+    /// key without a problem is ignored, so all candidates are listed.
+    fn link_problems(&self, action: &PolicyAction, judgement: &mut Judgement) {
+        let target = || Subject::Target(action.target.to_string());
         if judgement.verdict == Verdict::Held {
             judgement.causes.push(ProblemKind::Stopped.about(target()));
             judgement.causes.extend(self.pause_cap());
@@ -160,7 +169,6 @@ impl ChainWalk<'_> {
                 .consequences
                 .push(ProblemKind::PolicySuspended.about(Subject::Policy(self.policy.name.clone())));
         }
-        Some(judgement)
     }
 
     /// Returns the key that the problem would have if the policy's template had paused as many targets as it may.

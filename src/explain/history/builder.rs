@@ -370,7 +370,6 @@ impl HistoryBuilder<'_> {
         self.add(HistoryKind::Request, who, &format!("signed {name}")).digest = digest;
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of update")]
     fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {
         let entry = match update {
             // An observation is not a change of the target.
@@ -389,15 +388,7 @@ impl HistoryBuilder<'_> {
             }
             TargetUpdate::PlanWithdrawn(seq) => {
                 let why = self.withdrawal_reason(target, *seq);
-                let entry = self.add(
-                    HistoryKind::Target,
-                    "the replicas",
-                    &format!("withdrew plan {seq} for {target}"),
-                );
-                entry.plan = Some(*seq);
-                entry.outcome = Some("withdrawn".to_owned());
-                entry.why = why;
-                entry
+                self.add_withdrawal(target, *seq, why)
             }
             TargetUpdate::StopEnded(operator) => {
                 let entry = self.add(
@@ -409,15 +400,7 @@ impl HistoryBuilder<'_> {
                 entry
             }
             TargetUpdate::PlanFrozen(seq, calendar) => {
-                let entry = self.add(
-                    HistoryKind::Target,
-                    "the replicas",
-                    &format!("withdrew plan {seq} for {target}"),
-                );
-                entry.plan = Some(*seq);
-                entry.outcome = Some("withdrawn".to_owned());
-                entry.why = Some(format!("calendar {calendar} does not allow it now"));
-                entry
+                self.add_withdrawal(target, *seq, Some(format!("calendar {calendar} does not allow it now")))
             }
             TargetUpdate::Bottleneck(size) => {
                 let entry = self.add(
@@ -454,6 +437,20 @@ impl HistoryBuilder<'_> {
             }
         };
         entry.targets.push(target.to_string());
+    }
+
+    fn add_withdrawal(
+        &mut self,
+        target: &TargetId,
+        seq: CycleNumber,
+        why: Option<String>,
+    ) -> &mut HistoryEntry {
+        let entry =
+            self.add(HistoryKind::Target, "the replicas", &format!("withdrew plan {seq} for {target}"));
+        entry.plan = Some(seq);
+        entry.outcome = Some("withdrawn".to_owned());
+        entry.why = why;
+        entry
     }
 
     /// Adds a batch of members. `before` is the configuration that it replaced.

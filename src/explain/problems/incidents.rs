@@ -71,49 +71,11 @@ pub(super) fn pages(
     page_after: Millis,
 ) -> Vec<Incident> {
     let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
-    let mut paging = Vec::from_iter(tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()));
-    // The page of each incident, and when each page was opened.
-    let mut page_by_incident = BTreeMap::new();
-    let mut opened = BTreeMap::new();
-    let new = paging.iter().filter(|(_, entry)| entry.page.is_none());
-    let incidents_with_new_faults =
-        BTreeSet::from_iter(new.map(|(_, entry)| incident_key(&entry.fault.problem)));
-    // First, keep each fault in its page, or release it if that page's cause has gone.
-    for (_, entry) in &mut paging {
-        let Some(page) = &mut entry.page else { continue };
-        let has_cause =
-            page.key() == incident_key(&entry.fault.problem) || listed.contains_key(&page.cause.key());
-        page.absent_since = if has_cause { None } else { page.absent_since.or(Some(now)) };
-        // A new fault in this incident cannot be a consequence of a cause that has gone.
-        let has_worsened = incidents_with_new_faults.contains(&incident_key(&entry.fault.problem));
-        let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
-        if page.absent_since.is_some_and(|since| has_worsened || has_outlasted(since)) {
-            tracker.endings.insert(page.key(), Ending::Moved);
-            entry.page = None;
-        } else {
-            opened.insert(page.key(), page.opened);
-            page_by_incident.insert(incident_key(&entry.fault.problem), page.clone());
-        }
-    }
+    let open_pages = release_independent_faults(tracker, &listed, now, page_after);
+    assign_pages(tracker, &listed, open_pages, now);
+
     let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
-    // Then, add each fault without a page to the page of its root cause, or open one for it.
-    for (key, entry) in paging {
-        if entry.page.is_none() {
-            let own = &entry.fault.problem;
-            let page = page_by_incident.entry(incident_key(own)).or_insert_with(|| {
-                let root = if listed.contains_key(key) { root_cause(key, &listed) } else { None };
-                // An older page may have been acknowledged, and would hide the new fault.
-                let is_recent = |cause: &&Problem| {
-                    opened.get(&incident_key(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME)
-                };
-                let cause = root.map(|root| listed[root]).filter(is_recent).unwrap_or(own);
-                let opened = opened.get(&incident_key(cause)).copied().unwrap_or(now);
-                Membership { cause: cause.clone(), opened, absent_since: None }
-            });
-            entry.page = Some(page.clone());
-            tracker.has_changed = true;
-        }
-        let entry = &*entry;
+    for entry in tracker.entries.values().filter(|entry| entry.health.is_paging()) {
         if let Some(page) = &entry.page {
             members.entry(page.key()).or_default().push((entry, page));
         }
@@ -127,6 +89,73 @@ pub(super) fn pages(
         pages.push(build_page(key, cause, &members, genesis));
     }
     pages
+}
+
+/// The pages that still have a paging fault.
+#[derive(Default)]
+struct OpenPages {
+    /// The page that each incident is part of, by the incident's key.
+    by_incident: BTreeMap<String, Membership>,
+    /// When each page was opened, by the page's key.
+    opened_at: BTreeMap<String, UnixMillis>,
+}
+
+/// Removes a fault from its page if the page's cause has gone, and the fault has outlasted it or got worse.
+/// Returns the pages of the other faults.
+fn release_independent_faults(
+    tracker: &mut Tracker,
+    listed: &BTreeMap<ProblemKey, &Problem>,
+    now: UnixMillis,
+    page_after: Millis,
+) -> OpenPages {
+    let new_faults =
+        tracker.entries.values().filter(|entry| entry.health.is_paging() && entry.page.is_none());
+    let incidents_with_new_faults =
+        BTreeSet::from_iter(new_faults.map(|entry| incident_key(&entry.fault.problem)));
+    let mut open_pages = OpenPages::default();
+    for entry in tracker.entries.values_mut().filter(|entry| entry.health.is_paging()) {
+        let Some(page) = &mut entry.page else { continue };
+        let incident = incident_key(&entry.fault.problem);
+        let has_cause = page.key() == incident || listed.contains_key(&page.cause.key());
+        page.absent_since = if has_cause { None } else { page.absent_since.or(Some(now)) };
+        // A new fault in this incident cannot be a consequence of a cause that has gone.
+        let has_worsened = incidents_with_new_faults.contains(&incident);
+        let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
+        if page.absent_since.is_some_and(|since| has_worsened || has_outlasted(since)) {
+            tracker.endings.insert(page.key(), Ending::Moved);
+            entry.page = None;
+        } else {
+            open_pages.opened_at.insert(page.key(), page.opened);
+            open_pages.by_incident.insert(incident, page.clone());
+        }
+    }
+    open_pages
+}
+
+/// Gives each paging fault without a page that of its incident, that of its root cause, or a new one.
+fn assign_pages(
+    tracker: &mut Tracker,
+    listed: &BTreeMap<ProblemKey, &Problem>,
+    open_pages: OpenPages,
+    now: UnixMillis,
+) {
+    let OpenPages { mut by_incident, opened_at } = open_pages;
+    // An older page may have been acknowledged, and would hide the new fault.
+    let may_join =
+        |cause: &&Problem| opened_at.get(&incident_key(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME);
+    let new_faults =
+        tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging() && entry.page.is_none());
+    for (key, entry) in new_faults {
+        let problem = &entry.fault.problem;
+        let page = by_incident.entry(incident_key(problem)).or_insert_with(|| {
+            let root = if listed.contains_key(key) { root_cause(key, listed) } else { None };
+            let cause = root.map(|root| listed[root]).filter(may_join).unwrap_or(problem);
+            let opened = opened_at.get(&incident_key(cause)).copied().unwrap_or(now);
+            Membership { cause: cause.clone(), opened, absent_since: None }
+        });
+        entry.page = Some(page.clone());
+        tracker.has_changed = true;
+    }
 }
 
 /// Builds the page about `cause`. Its message describes one member, and lists the others as related.

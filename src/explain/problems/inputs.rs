@@ -79,6 +79,21 @@ struct ArrivalBounds {
     completions_left: Quantity,
 }
 
+impl ArrivalBounds {
+    /// Returns the bounds from the window `now` on. Only the jobs that wait or run then can still complete.
+    fn starting_at(now: JobCounts) -> Self {
+        Self { lowest_backlog: now.waiting, completions_left: now.waiting.plus(now.slots) }
+    }
+
+    /// Returns the bounds after one more window without arrivals.
+    fn after(self, now: JobCounts) -> Self {
+        Self {
+            lowest_backlog: self.lowest_backlog.min(now.waiting),
+            completions_left: self.completions_left.minus(now.completed.unwrap_or(Quantity::ZERO)),
+        }
+    }
+}
+
 impl JobBalance {
     /// Returns the balance after the window `now`. It tracks how many jobs can finish without an arrival, and
     /// how many can start without a completion. A negative number proves that the missing counter should have
@@ -90,6 +105,7 @@ impl JobBalance {
         {
             return before;
         }
+
         let is_idle = now.completed <= Some(Quantity::ZERO) && now.waiting == Quantity::ZERO;
         let idle_for = match before {
             Some(before) if is_idle => before.idle_for.saturating_add(1),
@@ -103,37 +119,36 @@ impl JobBalance {
         let keeps_bounds = idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS;
         let without_arrivals = match before.and_then(|before| before.without_arrivals) {
             _ if now.arrived.is_some() => None,
-            Some(bounds) if keeps_bounds => Some(ArrivalBounds {
-                lowest_backlog: bounds.lowest_backlog.min(now.waiting),
-                completions_left: bounds.completions_left.minus(now.completed.unwrap_or(Quantity::ZERO)),
-            }),
-            // Without arrivals, only the jobs that wait or run now can still complete.
-            Some(_) | None => Some(ArrivalBounds {
-                lowest_backlog: now.waiting,
-                completions_left: now.waiting.plus(now.slots),
-            }),
+            Some(bounds) if keeps_bounds => Some(bounds.after(now)),
+            Some(_) | None => Some(ArrivalBounds::starting_at(now)),
         };
 
         // A deficit that has stopped growing was a one-off, such as a purge, so the count starts again.
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
-        let without_completions = if now.completed.is_some() {
-            None
-        } else if let Some(before) = before
-            && let Some(free_slots) = before.without_completions
-        {
-            // Each job that arrived or left the backlog has taken a slot.
-            let arrived = now.arrived.unwrap_or(Quantity::ZERO);
-            Some(free_slots.minus(arrived).plus(now.waiting).minus(before.newest.waiting))
-        } else {
-            Some(now.slots)
+        let without_completions = now.completed.is_none().then(|| Self::free_slots(before, now));
+        let unchanged_for = match before {
+            Some(before) if before.has_steady_deficit(without_completions) => before.unchanged_for + 1,
+            Some(_) | None => 0,
         };
-        let has_steady_deficit = |before: &Self| {
-            before
-                .without_completions
-                .is_some_and(|free| free < Quantity::ZERO && Some(free) <= without_completions)
-        };
-        let unchanged_for = before.filter(has_steady_deficit).map_or(0, |before| before.unchanged_for + 1);
         Self { newest: now, without_arrivals, without_completions, unchanged_for, idle_for, missing_for }
+    }
+
+    /// Returns how many more jobs can start after the window `now`, if none has completed since the counter
+    /// of completions went missing.
+    fn free_slots(before: Option<Self>, now: JobCounts) -> Quantity {
+        let Some(Self { without_completions: Some(free_slots), newest: previous, .. }) = before else {
+            return now.slots; // The count starts in this window.
+        };
+        // Each job that arrived or left the backlog has taken a slot.
+        let arrived = now.arrived.unwrap_or(Quantity::ZERO);
+        free_slots.minus(arrived).plus(now.waiting).minus(previous.waiting)
+    }
+
+    /// Returns whether more jobs had started than there are slots, and `next_free_slots` is no lower.
+    fn has_steady_deficit(&self, next_free_slots: Option<Quantity>) -> bool {
+        self.without_completions
+            .zip(next_free_slots)
+            .is_some_and(|(free, next)| free < Quantity::ZERO && free <= next)
     }
 }
 
