@@ -274,7 +274,7 @@ fn validate_signed_change(
     suspended: &BTreeSet<KeyId>,
 ) -> Result<ValidatedChange, OperatorRefusal> {
     let RequestedChange { in_force, policies: list, targets, sources, times } = *change;
-    let EpochContext { genesis, operators, .. } = parties;
+    let genesis = parties.genesis;
     let current_digest = genesis.policies_digest();
     if in_force != current_digest {
         return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: current_digest });
@@ -316,18 +316,8 @@ fn validate_signed_change(
     let changed = checked.map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     required_owners.of_wider.extend(owners_of_affected_patterns(genesis, &changed));
 
-    // A stand-in is a placeholder target for a pattern, so the check also covers future members.
-    let with_stand_ins = changed.with_stand_ins();
-    operators
-        .check_approvals(&with_stand_ins, &with_stand_ins.policies)
-        .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
-    if genesis.rules.authenticates_by_key() {
-        check_targets_stay_controlled(Some((genesis, operators)), &changed, operators, suspended)
-            .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))?;
-    }
-    if genesis.rules.checks_policy_steps() {
-        check_policy_step_sizes(&changed)?;
-    }
+    check_changed_genesis(&changed, parties, suspended)?;
+
     let changes_policies = changed.policies_digest() != current_digest;
     if !changes_policies && targets.is_none() && sources.is_none() && times.is_none() {
         return Err(OperatorRefusal::NothingChanges);
@@ -339,6 +329,29 @@ fn validate_signed_change(
     let digest =
         requested_change_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
     Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
+}
+
+/// Checks that the operators could still approve plans and control every target under the `changed` genesis,
+/// and that its policies' step sizes are valid. Earlier rules lack the last two checks.
+fn check_changed_genesis(
+    changed: &Genesis,
+    parties: EpochContext<'_>,
+    suspended: &BTreeSet<KeyId>,
+) -> Result<(), OperatorRefusal> {
+    let EpochContext { genesis, operators, .. } = parties;
+    // A stand-in is a placeholder target for a pattern, so the check also covers future members.
+    let with_stand_ins = changed.with_stand_ins();
+    operators
+        .check_approvals(&with_stand_ins, &with_stand_ins.policies)
+        .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    if genesis.rules.authenticates_by_key() {
+        check_targets_stay_controlled(Some((genesis, operators)), changed, operators, suspended)
+            .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))?;
+    }
+    if genesis.rules.checks_policy_steps() {
+        check_policy_step_sizes(changed)?;
+    }
+    Ok(())
 }
 
 /// Checks that each new or changed proposer has a key of its own, and an owner that exists.

@@ -32,25 +32,14 @@ use quorate_types::{KeyId, TargetId};
 pub(super) fn check_rights(
     request: &VerifiedOperatorRequest,
     suspended: &BTreeSet<KeyId>,
-    EpochContext { genesis, operators, .. }: EpochContext<'_>,
+    parties: EpochContext<'_>,
 ) -> Result<(), OperatorRefusal> {
     let signer = request.operator();
     let action = &request.request().request;
     let (kind, targets): (_, Vec<&TargetId>) = match action {
-        // A suspension needs no scope, but only the key itself or its owner's key may sign it.
+        // A suspension needs no scope.
         OperatorAction::Suspend { keyid } => {
-            let operator = operators.find_by_key(*keyid).ok_or(OperatorRefusal::NotAnOperator(*keyid))?;
-            let is_owner = operators.is_owner(signer.key.id()) && signer.owner == operator.owner;
-            return if !is_owner && signer.key != operator.key {
-                Err(OperatorRefusal::MayNotSuspend {
-                    operator: operator.name.clone(),
-                    owner: operator.owner.clone(),
-                })
-            } else if suspended.contains(keyid) {
-                Err(OperatorRefusal::Duplicate { took_effect: true })
-            } else {
-                Ok(())
-            };
+            return check_suspension(request, *keyid, suspended, parties);
         }
         _ if suspended.contains(&signer.key.id()) => {
             return Err(OperatorRefusal::Suspended(signer.name.clone()));
@@ -81,6 +70,37 @@ pub(super) fn check_rights(
         }
         OperatorAction::Conduct { .. } => (RequestKind::Conduct, Vec::new()),
     };
+    check_scope(request, kind, targets, parties)
+}
+
+/// Checks that a request to suspend `keyid` is signed with that key or its owner's key, and is no duplicate.
+fn check_suspension(
+    request: &VerifiedOperatorRequest,
+    keyid: KeyId,
+    suspended: &BTreeSet<KeyId>,
+    EpochContext { operators, .. }: EpochContext<'_>,
+) -> Result<(), OperatorRefusal> {
+    let signer = request.operator();
+    let operator = operators.find_by_key(keyid).ok_or(OperatorRefusal::NotAnOperator(keyid))?;
+    let is_owner = operators.is_owner(signer.key.id()) && signer.owner == operator.owner;
+    if !is_owner && signer.key != operator.key {
+        Err(OperatorRefusal::MayNotSuspend { operator: operator.name.clone(), owner: operator.owner.clone() })
+    } else if suspended.contains(&keyid) {
+        Err(OperatorRefusal::Duplicate { took_effect: true })
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that the signer's scope includes the request's kind and the targets that it names (FOLD-O20).
+fn check_scope(
+    request: &VerifiedOperatorRequest,
+    kind: RequestKind,
+    targets: Vec<&TargetId>,
+    EpochContext { genesis, operators, .. }: EpochContext<'_>,
+) -> Result<(), OperatorRefusal> {
+    let signer = request.operator();
+    let action = &request.request().request;
     let scope = operators.scope_of(signer.key.id());
 
     // A stop of all targets is refused if a limited scope covers none, because it would stop nothing.

@@ -253,53 +253,12 @@ impl ReplicatedState {
         if !keeps_changing_targets {
             self.targets.invalidate_changing_targets();
         }
-        // FOLD-C1: a command that only later rules define is malformed.
         match command {
-            Ok(ControlCommand::Report { report, summary })
-                if !report.header.is_valid_under(self.genesis.rules)
-                    || !summary.is_valid_under(self.genesis.rules) =>
-            {
-                changes.push(FoldChange::Malformed); // FOLD-C1
+            Ok(command) if self.is_defined_by_rules(&command) => {
+                self.apply_command(command, body, &mut changes);
             }
-            Ok(ControlCommand::Report { report, summary }) => {
-                self.change_members(&mut changes); // FOLD-M6: members change in batches, before a report.
-                self.apply_report(&report, summary, body, &mut changes);
-            }
-            Ok(ControlCommand::Tick(tick)) => self.apply_clock_reading(&tick, &mut changes),
-            Ok(ControlCommand::Certified { envelope }) => self.apply_certified_plan(&envelope, &mut changes),
-            Ok(ControlCommand::Receipt { envelope }) => self.apply_receipt(envelope, &mut changes),
-            Ok(ControlCommand::StateReport { .. }) if !self.genesis.rules.observes_targets() => {
-                changes.push(FoldChange::Malformed); // FOLD-C1
-            }
-            Ok(ControlCommand::StateReport { envelope }) => self.apply_state_report(&envelope, &mut changes),
-            Ok(ControlCommand::ObjectList { .. }) if !self.genesis.rules.has_patterns() => {
-                changes.push(FoldChange::Malformed); // FOLD-C1
-            }
-            Ok(ControlCommand::ObjectList { envelope }) => self.apply_object_list(&envelope, &mut changes),
-            Ok(ControlCommand::OperatorRequest { envelope }) => {
-                self.apply_operator_request(&envelope, &mut changes);
-            }
-            Ok(ControlCommand::EvidenceAt { .. })
-                if !self.genesis.rules.evidence_names_the_false_signature() =>
-            {
-                changes.push(FoldChange::Malformed); // FOLD-C1
-            }
-            // FOLD-C1
-            Ok(ControlCommand::Conduct(_)) if !self.is_conduct_tracked() => {
-                changes.push(FoldChange::Malformed);
-            }
-            // FOLD-V5: evidence that names no invalid signature refers to the first, at index 0.
-            Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
-            Ok(ControlCommand::EvidenceAt { evidence, place: index }) => {
-                self.apply_evidence(evidence, index, &mut changes);
-            }
-            Ok(ControlCommand::Conduct(statement)) => self.apply_conduct_statement(&statement, &mut changes),
-            Ok(ControlCommand::Confirmation(_)) if !self.genesis.rules.confirms_grants() => {
-                changes.push(FoldChange::Malformed); // FOLD-C1
-            }
-            Ok(ControlCommand::Confirmation(signed)) => self.apply_confirmation(&signed, &mut changes),
-            Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
-            Err(_) => changes.push(FoldChange::Malformed), // FOLD-C1
+            // FOLD-C1: a command that only later rules define is malformed, like one that cannot be decoded.
+            Ok(_) | Err(_) => changes.push(FoldChange::Malformed),
         }
 
         // Any command can affect these, so update them after each one.
@@ -307,6 +266,55 @@ impl ReplicatedState {
         self.update_authority(time_before, &mut changes);
         self.update_proposals(&mut changes);
         AppliedChanges { changes }
+    }
+
+    /// Returns whether the rules in force define this command and all of its contents (FOLD-C1).
+    fn is_defined_by_rules(&self, command: &ControlCommand) -> bool {
+        let rules = self.genesis.rules;
+        match command {
+            ControlCommand::Report { report, summary } => {
+                report.header.is_valid_under(rules) && summary.is_valid_under(rules)
+            }
+            ControlCommand::StateReport { .. } => rules.observes_targets(),
+            ControlCommand::ObjectList { .. } => rules.has_patterns(),
+            ControlCommand::EvidenceAt { .. } => rules.evidence_names_the_false_signature(),
+            ControlCommand::Conduct(_) => self.is_conduct_tracked(),
+            ControlCommand::Confirmation(_) => rules.confirms_grants(),
+            ControlCommand::Tick(_)
+            | ControlCommand::Certified { .. }
+            | ControlCommand::Receipt { .. }
+            | ControlCommand::OperatorRequest { .. }
+            | ControlCommand::Evidence(_)
+            | ControlCommand::Root { .. } => true,
+        }
+    }
+
+    fn apply_command(
+        &mut self,
+        command: ControlCommand,
+        body: &SharedBody<'_>,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        match command {
+            ControlCommand::Report { report, summary } => {
+                self.change_members(changes); // FOLD-M6: members change in batches, before a report.
+                self.apply_report(&report, summary, body, changes);
+            }
+            ControlCommand::Tick(tick) => self.apply_clock_reading(&tick, changes),
+            ControlCommand::Certified { envelope } => self.apply_certified_plan(&envelope, changes),
+            ControlCommand::Receipt { envelope } => self.apply_receipt(envelope, changes),
+            ControlCommand::StateReport { envelope } => self.apply_state_report(&envelope, changes),
+            ControlCommand::ObjectList { envelope } => self.apply_object_list(&envelope, changes),
+            ControlCommand::OperatorRequest { envelope } => self.apply_operator_request(&envelope, changes),
+            // FOLD-V5: evidence that names no invalid signature refers to the first, at index 0.
+            ControlCommand::Evidence(evidence) => self.apply_evidence(evidence, 0, changes),
+            ControlCommand::EvidenceAt { evidence, place: index } => {
+                self.apply_evidence(evidence, index, changes);
+            }
+            ControlCommand::Conduct(statement) => self.apply_conduct_statement(&statement, changes),
+            ControlCommand::Confirmation(signed) => self.apply_confirmation(&signed, changes),
+            ControlCommand::Root { envelope } => changes.push(self.apply_root(&envelope)),
+        }
     }
 
     /// Records the shadow-mode plan that a policy produced in the control cycle that just ran (FOLD-E7). If

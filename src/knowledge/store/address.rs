@@ -259,8 +259,31 @@ fn tls_settings(
         warn("sslcert names no file, so no client certificate is sent");
     }
 
-    // Choose the CAs that the server's certificate is checked against. `None` means that it is not checked.
-    let authorities = match (mode, value("sslrootcert")) {
+    let authorities = choose_authorities(mode, value("sslrootcert"), warn);
+    // Anyone can get a certificate for some name from a public CA, so the name must be checked too.
+    if matches!(authorities, Some(Authorities::System)) {
+        mode = PgSslMode::VerifyFull;
+    }
+    TlsSettings {
+        mode,
+        server_name,
+        authorities,
+        certificate: certificate.map(str::to_owned),
+        key: value("sslkey").map(str::to_owned),
+        needs_channel_binding,
+        needs_version_1_3: value("ssl_min_protocol_version") == Some("TLSv1.3"),
+        sends_server_name: value("sslsni") != Some("0"),
+    }
+}
+
+/// Chooses the CAs that the server's certificate is checked against, from `sslmode` and `sslrootcert`.
+/// Returns `None` if the certificate is not checked.
+fn choose_authorities(
+    mode: PgSslMode,
+    root_certificate: Option<&str>,
+    mut warn: impl FnMut(&str),
+) -> Option<Authorities> {
+    match (mode, root_certificate) {
         (PgSslMode::Disable, _) | (PgSslMode::Allow | PgSslMode::Prefer | PgSslMode::Require, None) => None,
         (_, Some("system")) | (PgSslMode::VerifyFull, None) => Some(Authorities::System),
         (PgSslMode::VerifyCa, None) => {
@@ -284,20 +307,6 @@ fn tls_settings(
             }
             Some(Authorities::File(file.to_owned()))
         }
-    };
-    // Anyone can get a certificate for some name from a public CA, so the name must be checked too.
-    if matches!(authorities, Some(Authorities::System)) {
-        mode = PgSslMode::VerifyFull;
-    }
-    TlsSettings {
-        mode,
-        server_name,
-        authorities,
-        certificate: certificate.map(str::to_owned),
-        key: value("sslkey").map(str::to_owned),
-        needs_channel_binding,
-        needs_version_1_3: value("ssl_min_protocol_version") == Some("TLSv1.3"),
-        sends_server_name: value("sslsni") != Some("0"),
     }
 }
 

@@ -216,24 +216,8 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
     let join = match indicator.combine {
         SeriesAggregation::Min => Quantity::min,
         SeriesAggregation::Max => Quantity::max,
-        // The mean or quantile of a union lies between those of its parts.
         SeriesAggregation::Sum if is_pooled(indicator) => {
-            let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue).reduce(hull)?;
-            // However extreme the overdue values are, a few of them cannot move a quantile far.
-            let overdue =
-                series.iter().filter(|series| !is_certain(series)).filter_map(|series| growth_of(series));
-            let overdue_count = overdue
-                .filter_map(|growth| growth.values.as_ref())
-                .map(|values| values.count.saturating_add(values.doubtful_count))
-                .fold(0, u64::saturating_add);
-            let limit = if statistic != Statistic::Mean && overdue_count > 0 {
-                pool(statistic, certain, overdue_count).unwrap_or(widest)
-            } else {
-                widest
-            };
-            let low = widest.low.max(limit.low);
-            let high = widest.high.min(limit.high).max(low);
-            return Some(Interval { low, median: widest.median.clamp(low, high), high });
+            return combine_pooled(statistic, query, series);
         }
         SeriesAggregation::Sum => Quantity::plus,
     };
@@ -259,6 +243,32 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         Quantity::ZERO
     };
     Some(Interval { low: total.low.minus(doubled), median: total.median.minus(doubled), ..total })
+}
+
+/// Returns the mean or a quantile of the values of all series together, as a range that covers the result
+/// both with and without the overdue series.
+fn combine_pooled(statistic: Statistic, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
+    let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
+    let certain = series.iter().copied().filter(is_certain);
+    let overdue = series.iter().copied().filter(|series| !is_certain(series));
+
+    // The mean or quantile of a union lies between those of its parts.
+    let overdue_values = overdue.clone().filter_map(|series| series_value(series, statistic, query));
+    let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue_values).reduce(hull)?;
+
+    // However extreme the overdue values are, a few of them cannot move a quantile far.
+    let overdue_count = overdue
+        .filter_map(|series| growth_of(series)?.values.as_ref())
+        .map(|values| values.count.saturating_add(values.doubtful_count))
+        .fold(0, u64::saturating_add);
+    let limit = if statistic != Statistic::Mean && overdue_count > 0 {
+        pool(statistic, certain, overdue_count).unwrap_or(widest)
+    } else {
+        widest
+    };
+    let low = widest.low.max(limit.low);
+    let high = widest.high.min(limit.high).max(low);
+    Some(Interval { low, median: widest.median.clamp(low, high), high })
 }
 
 /// Returns the part of a sum that may be counted under both the old and the new name of a series (READ-6).

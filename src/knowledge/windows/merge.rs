@@ -386,27 +386,38 @@ impl<'a> CountedReports<'a> {
                     None => {}
                 }
             }
-            let mut statistics = BTreeMap::new();
-            for statistic in Statistic::ALL {
-                values.clear();
-                let mut without_statistic = 0;
-                for (summary, reports) in &summaries {
-                    match compute_statistic(self.rules, statistic, summary) {
-                        Some(value) => values.extend(std::iter::repeat_n(value, *reports)),
-                        None => without_statistic += reports,
-                    }
-                }
-                if let MergeOutcome::Value(interval) =
-                    self.merge(&mut values, without_series + without_statistic)
-                {
-                    statistics.insert(statistic, interval);
-                }
-            }
+            let statistics = self.merge_statistics(&summaries, without_series, &mut values);
             if !statistics.is_empty() {
                 merged.push((key.clone(), statistics));
             }
         }
         merged.into_iter().collect()
+    }
+
+    /// Merges each statistic of one series. `summaries` pairs each summary with the number of reports that
+    /// have it, and `without_series` counts the reports that prove the series absent. `values` is a reused
+    /// buffer.
+    fn merge_statistics(
+        &self,
+        summaries: &[(&SeriesSummary, usize)],
+        without_series: usize,
+        values: &mut Vec<Interval>,
+    ) -> BTreeMap<Statistic, Interval> {
+        let mut statistics = BTreeMap::new();
+        for statistic in Statistic::ALL {
+            values.clear();
+            let mut without_statistic = 0;
+            for (summary, reports) in summaries {
+                match compute_statistic(self.rules, statistic, summary) {
+                    Some(value) => values.extend(std::iter::repeat_n(value, *reports)),
+                    None => without_statistic += reports,
+                }
+            }
+            if let MergeOutcome::Value(interval) = self.merge(values, without_series + without_statistic) {
+                statistics.insert(statistic, interval);
+            }
+        }
+        statistics
     }
 
     const fn has_too_few_reports(&self) -> bool {

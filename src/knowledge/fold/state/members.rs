@@ -47,6 +47,7 @@ use crate::{
     windows::restraints::PlanningBlockers,
 };
 use quorate_documents::{
+    genesis::Genesis,
     object_list::{LIST_INTERVAL, LIST_LIFETIME, ObjectList},
     pattern::Pattern,
     policy::{Target, TargetKind},
@@ -117,8 +118,19 @@ impl ReplicatedState {
             return;
         }
         self.inventory.record_batch(now);
+        let genesis = self.genesis_after_batch(&joining, &retiring);
+        if let Some(genesis) = genesis.filter(|genesis| genesis.targets != self.genesis.targets) {
+            // No operator signs a change of members, so there are no requests.
+            self.change_policies(genesis, &BTreeMap::new(), changes);
+            self.refresh_shard_metadata(changes);
+        }
+    }
+
+    /// Returns the genesis without the `retiring` members, and with the `joining` members of each pattern
+    /// whose batch fits. Records the batches that do not. Returns `None` if no valid genesis results.
+    fn genesis_after_batch(&mut self, joining: &[Target], retiring: &[TargetId]) -> Option<Genesis> {
         let mut staying = present_targets_by_id(&self.genesis);
-        for id in &retiring {
+        for id in retiring {
             staying.remove(id);
         }
         let place_in_genesis = |targets| place_targets(&self.genesis, &self.genesis.targets, targets);
@@ -137,12 +149,7 @@ impl ReplicatedState {
         }
 
         // If no member could join, apply the retirements alone.
-        let genesis = genesis.or_else(|| place_in_genesis(staying).ok());
-        if let Some(genesis) = genesis.filter(|genesis| genesis.targets != self.genesis.targets) {
-            // No operator signs a change of members, so there are no requests.
-            self.change_policies(genesis, &BTreeMap::new(), changes);
-            self.refresh_shard_metadata(changes);
-        }
+        genesis.or_else(|| place_in_genesis(staying).ok())
     }
 
     /// Returns the missing members whose retirement ends no stop, halt, hold or cooldown (FOLD-M5, FOLD-M7).

@@ -363,15 +363,7 @@ impl ReplicatedState {
             // Roll back now. This also releases a rollback that a recovery left to an operator.
             proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
         } else {
-            let cause = if matches!(action, ProposalAction::EndHold { .. }) {
-                "the proposal has no hold to end"
-            } else if proposal.state != ProposalState::Waiting {
-                "the proposal no longer waits for a decision"
-            } else if proposal.author.keyid == signer.keyid {
-                "an author cannot approve their own proposal"
-            } else {
-                "this operator's owner is already counted, or is not one that the proposal needs"
-            };
+            let cause = why_action_does_not_apply(action, &proposal, &signer);
             return refuse("state", format!("{cause}: {proposal}"));
         }
         Ok(Some(proposal))
@@ -418,6 +410,19 @@ impl ReplicatedState {
         }
         changes.push(proposal_change(&proposal));
         self.proposals.by_target.entry(proposal.change.target.clone()).or_default().push(proposal);
+    }
+}
+
+/// Explains why `signer` cannot approve, reject or end the hold of a proposal in its current state.
+fn why_action_does_not_apply(action: &ProposalAction, proposal: &Proposal, signer: &Party) -> &'static str {
+    if matches!(action, ProposalAction::EndHold { .. }) {
+        "the proposal has no hold to end"
+    } else if proposal.state != ProposalState::Waiting {
+        "the proposal no longer waits for a decision"
+    } else if proposal.author.keyid == signer.keyid {
+        "an author cannot approve their own proposal"
+    } else {
+        "this operator's owner is already counted, or is not one that the proposal needs"
     }
 }
 

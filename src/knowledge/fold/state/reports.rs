@@ -113,16 +113,13 @@ impl ReplicatedState {
         let size = self.committee.size();
         for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters, self.genesis.rules) {
             if let Some((first, last)) = closing.gap {
-                self.cycle = self.cycle.next(); // FOLD-W9: a gap uses up a cycle number, but runs no cycle.
-                self.histories.iter_mut().for_each(|history| history.mark_uncertain(last)); // FOLD-R4
-                // FOLD-R12: the gap may hide a success.
-                self.streaks.skip_until(last.end_time(self.genesis.parameters.window));
-                changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
+                self.record_gap(first, last, changes);
             }
             // COND-R4: the values from quarantined replicas are left out.
             let trusted = self.trusted_reports(&closing.reports);
             let mut closed = self.merge(&closing, &trusted, now);
             self.read_calendars(&mut closed);
+
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
             let is_incomplete =
                 |selector: &Selector| is_sum_incomplete(selector, &trusted, &awaited, &self.genesis, size);
@@ -146,6 +143,7 @@ impl ReplicatedState {
                     *reading = IndicatorReading::Unknown;
                 }
             }
+
             // FOLD-E1, FOLD-D1, FOLD-E8: evaluate plans, agents' reported states and shadow-mode plans.
             let effects =
                 self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations, &self.histories);
@@ -157,6 +155,15 @@ impl ReplicatedState {
             self.withdraw_plans_and_halt_templates(now, changes);
             self.evaluate_conduct(&closing.reports, now, changes);
         }
+    }
+
+    /// Records that the windows from `first` to `last` closed without being evaluated.
+    fn record_gap(&mut self, first: WindowIndex, last: WindowIndex, changes: &mut Vec<FoldChange>) {
+        self.cycle = self.cycle.next(); // FOLD-W9: a gap uses up a cycle number, but runs no cycle.
+        self.histories.iter_mut().for_each(|history| history.mark_uncertain(last)); // FOLD-R4
+        // FOLD-R12: the gap may hide a success.
+        self.streaks.skip_until(last.end_time(self.genesis.parameters.window));
+        changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
     }
 
     /// Starts the next cycle, merges the `trusted` reports of a window, and updates the history of each

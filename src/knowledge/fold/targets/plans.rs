@@ -85,6 +85,7 @@ impl TargetTable {
         if exceeded_limit.is_some() && !is_exempt {
             return Err(PlanRefusal::TooManyChanging); // FOLD-P6
         }
+
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
         record.track_plan(now);
 
@@ -98,6 +99,7 @@ impl TargetTable {
         if plan.reason != PlanReason::Rollback {
             record.unapplied_rollbacks = 0;
         }
+
         record.newest = Some(Arc::new(certified.clone()));
         record.state.newest_plan = digest;
         record.state.newest_seq = plan.seq;
@@ -111,24 +113,11 @@ impl TargetTable {
             baseline: origin.baseline,
         });
         push_bounded(&mut record.answerable, (plan.seq, digest), MAX_PLANS_ACCEPTING_RECEIPTS);
-        drop_old_plans(&mut record.state.recent_plans, now);
-        // FOLD-P5: cooldowns and hourly budgets are computed from the recent plans.
-        record.state.recent_plans.push(RecentPlan {
-            at: now,
-            policy: origin.name.clone(),
-            from: plan.preconditions.state,
-            to: plan.desired,
-            reason: plan.reason,
-            applied: false,
-        });
+        add_recent_plan(&mut record.state.recent_plans, plan, &origin.name, now);
         if let DesiredState::Told { .. } = plan.desired {
             // FOLD-A5: create the track record in which the receipt will store what was notified.
             record.state.records.entry(origin.name).or_default();
         }
-
-        // No hourly budget is larger, so older entries cannot matter.
-        let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
-        record.state.recent_plans.drain(..surplus);
         Ok(superseded)
     }
 
@@ -190,4 +179,21 @@ impl TargetTable {
             record.change_in_progress_until(target, operations.target(index), now).is_some()
         })
     }
+}
+
+/// Adds a plan of `policy` to a target's recent plans, from which cooldowns and hourly budgets are computed
+/// (FOLD-P5). Drops the entries that can no longer matter.
+fn add_recent_plan(recent_plans: &mut Vec<RecentPlan>, plan: &Plan, policy: &str, now: UnixMillis) {
+    drop_old_plans(recent_plans, now);
+    recent_plans.push(RecentPlan {
+        at: now,
+        policy: policy.to_owned(),
+        from: plan.preconditions.state,
+        to: plan.desired,
+        reason: plan.reason,
+        applied: false,
+    });
+    // No hourly budget is larger, so older entries cannot matter.
+    let surplus = recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
+    recent_plans.drain(..surplus);
 }

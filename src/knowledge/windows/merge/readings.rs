@@ -55,6 +55,7 @@ impl CountedReports<'_> {
                 readings.push((reading, group.reports));
             }
         }
+
         let all_readings =
             || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
         let with_value = || all_readings().filter(|reading| reading.value.is_some());
@@ -67,44 +68,30 @@ impl CountedReports<'_> {
             let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zeros);
             self.merge(&mut with_value().filter_map(value).chain(zeros).collect::<Vec<_>>(), without_samples)
         };
-        // MERGE-20: the increases up to each age are merged, so a faulty replica cannot make one look recent.
-        let ages: BTreeSet<IncreaseAge> =
-            with_value().flat_map(|reading| reading.increases.keys().copied()).collect();
-        let mut sum_of_younger = Quantity::ZERO;
-        let mut increases = Vec::new();
-        for age in ages {
-            let up_to_age = |reading: &ReportReading| {
-                let parts = reading.increases.range(..=age).map(|(_, increase)| *increase);
-                Some(Interval::point(parts.fold(Quantity::ZERO, Quantity::plus)))
-            };
-            if let MergeOutcome::Value(Interval { low, .. }) = merge(&up_to_age)
-                && low > sum_of_younger
-            {
-                increases.push((age, low.minus(sum_of_younger)));
-                sum_of_younger = low;
-            }
-        }
-
-        // MERGE-18: use the longest export interval that f + 1 reports reach, so that faulty replicas cannot
-        // inflate it. An interval of zero is unknown, and 2f + 1 reports must state a known one.
-        let intervals = all_readings().filter_map(|reading| reading.interval);
-        let has_series = intervals.clone().count() >= self.size.weak_quorum();
-        let mut known_intervals: Vec<Millis> =
-            intervals.filter(|interval| *interval > Millis::ZERO).collect();
-        known_intervals.sort_unstable_by(|one, other| other.cmp(one));
-        let interval = if has_enough_reports(self.size, known_intervals.len()) {
-            known_intervals.get(self.size.max_faults())
-        } else {
-            None
-        };
+        let ages = with_value().flat_map(|reading| reading.increases.keys().copied()).collect();
+        let increases = merge_increases(ages, |age| merge(&|reading| Some(increase_up_to(reading, age))));
         MergedIndicator {
             outcome: merge(&|reading| reading.value),
             is_sampled: with_value().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
             is_level: with_value().filter(|reading| reading.is_level).count() >= self.size.weak_quorum(),
-            interval: has_series.then(|| interval.copied().unwrap_or(Millis::ZERO)),
+            interval: self.merge_export_interval(all_readings().filter_map(|reading| reading.interval)),
             increases,
             continuity: self.merge_continuity(&all_readings().map(|reading| reading.continuity)),
         }
+    }
+
+    /// Returns the longest export interval that f + 1 reports reach, so that faulty replicas cannot inflate
+    /// it (MERGE-18). Zero means unknown, and `None` that fewer than f + 1 reports have a series.
+    fn merge_export_interval(&self, intervals: impl Iterator<Item = Millis> + Clone) -> Option<Millis> {
+        if intervals.clone().count() < self.size.weak_quorum() {
+            return None;
+        }
+        let mut known: Vec<Millis> = intervals.filter(|interval| *interval > Millis::ZERO).collect();
+        if !has_enough_reports(self.size, known.len()) {
+            return Some(Millis::ZERO);
+        }
+        known.sort_unstable_by(|one, other| other.cmp(one));
+        Some(known.get(self.size.max_faults()).copied().unwrap_or(Millis::ZERO))
     }
 
     /// Returns the totals and the flag that at least one honest replica reports (MERGE-21).
@@ -116,4 +103,29 @@ impl CountedReports<'_> {
             has_cut_off_sender: reports.clone().filter(|report| report.has_cut_off_sender).count() >= enough,
         }
     }
+}
+
+/// Divides the lower end of the merged increase by age, youngest first (MERGE-20). `merge_up_to` merges the
+/// reports' increases up to an age. That keeps a faulty replica from making an increase look recent.
+fn merge_increases(
+    ages: BTreeSet<IncreaseAge>,
+    merge_up_to: impl Fn(IncreaseAge) -> MergeOutcome,
+) -> Vec<(IncreaseAge, Quantity)> {
+    let mut sum_of_younger = Quantity::ZERO;
+    let mut increases = Vec::new();
+    for age in ages {
+        if let MergeOutcome::Value(Interval { low, .. }) = merge_up_to(age)
+            && low > sum_of_younger
+        {
+            increases.push((age, low.minus(sum_of_younger)));
+            sum_of_younger = low;
+        }
+    }
+    increases
+}
+
+/// Returns the sum of a report's increases that are no older than `age`.
+fn increase_up_to(reading: &ReportReading, age: IncreaseAge) -> Interval {
+    let parts = reading.increases.range(..=age).map(|(_, increase)| *increase);
+    Interval::point(parts.fold(Quantity::ZERO, Quantity::plus))
 }
