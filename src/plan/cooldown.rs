@@ -52,17 +52,9 @@ pub(crate) fn check_cooldowns(
     if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
         return Err(HoldReason::Judging { by: judging.by });
     }
-    // PLAN-4: from rules 4 on, a calendar's policy skips the target's cooldown after a proposal's hold ends.
-    // Otherwise the target would stay in a state that the calendar rules out.
-    let follows_end_of_hold = state
-        .recent_plans
-        .last()
-        .is_some_and(|plan| plan.reason == PlanReason::Rollback && Proposal::is_label(&plan.policy));
-    let skips_target_cooldown = snapshot.genesis.rules.restores_every_hold()
-        && policy.calendar_condition().is_some()
-        && follows_end_of_hold;
+
     let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
-    if !skips_target_cooldown
+    if !skips_target_cooldown(snapshot, policy, state)
         && let Some(until) = cooldown_end(state.recent_plans.iter(), cooldown)
         && now < until
     {
@@ -77,6 +69,19 @@ pub(crate) fn check_cooldowns(
     let own_plan_times = budgeted_plans().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
     check_hourly_limit(now, own_plan_times, policy_limit)
         .map_err(|until| HoldReason::PolicyPlansPerHour { until })
+}
+
+/// Returns whether `policy` is a calendar's and a proposal's hold has just ended. From rules 4 on, such a
+/// policy skips the target's cooldown, or the target would stay in a state that the calendar rules out
+/// (PLAN-4).
+fn skips_target_cooldown(snapshot: &Snapshot<'_>, policy: &Policy, state: &TargetState) -> bool {
+    let follows_end_of_hold = state
+        .recent_plans
+        .last()
+        .is_some_and(|plan| plan.reason == PlanReason::Rollback && Proposal::is_label(&plan.policy));
+    snapshot.genesis.rules.restores_every_hold()
+        && policy.calendar_condition().is_some()
+        && follows_end_of_hold
 }
 
 /// Returns when the cooldown after the newest of `plans` ends.
