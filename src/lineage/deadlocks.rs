@@ -109,6 +109,12 @@ fn build_wait_graph<'a>(
         );
     }
 
+    add_sensor_waits(&mut nodes, &running_sensors);
+    nodes
+}
+
+/// Adds an edge from each sensor to the nodes that hold up a job that it waits for.
+fn add_sensor_waits(nodes: &mut [WaitNode<'_>], running_sensors: &BTreeMap<&str, &LineageRun>) {
     // For each job that a sensor waits for, find the nodes that must finish before that job can.
     let awaited = running_sensors.values().flat_map(|sensor| awaited_jobs(sensor));
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
@@ -126,7 +132,6 @@ fn build_wait_graph<'a>(
         // A sensor that names its own workflow waits for an earlier run of it.
         node.waits_for.extend(awaited.filter(|other| **other != index));
     }
-    nodes
 }
 
 /// Returns the indexes of the stuck tasks, by graph reduction (CIRCLE-3).

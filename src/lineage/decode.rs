@@ -410,6 +410,12 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
         ..RunMetadata::default()
     };
 
+    decode_airflow_facet(airflow, &mut facts);
+    Ok(facts)
+}
+
+/// Sets a run's pool and task from its Airflow facet. Invalid fields count as missing.
+fn decode_airflow_facet(airflow: Json<'_>, facts: &mut RunMetadata) {
     let [task, instance] = airflow.fields(["task", "taskInstance"]);
     let [id, upstream, rule, pool, dag, external_task, external_tasks, external_group] = task.fields([
         "task_id",
@@ -442,7 +448,6 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
         attempt: attempt.integer_part(),
         awaits: awaits.unwrap_or_default(),
     });
-    Ok(facts)
 }
 
 /// Returns whether an Airflow trigger rule makes a task wait for all its upstream tasks. With any other

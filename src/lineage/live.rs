@@ -266,17 +266,7 @@ impl Tracker {
         }
         self.runs.infer_from_related_runs();
         if self.uses_rules_3() {
-            // A new SQL statement changes what is known about the run that it belongs to.
-            let owners = window
-                .updated_runs
-                .iter()
-                .filter_map(|key| statements::statement_parent(&self.runs, self.runs.get(key)?));
-            window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
-            window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
-            // A lost statement whose parent is unknown may have touched any data set.
-            if self.uncertainty_check(&window.updated_runs).has_lost_sql_without_parent() {
-                self.record_missed_events(since);
-            }
+            self.apply_sql_statements(since, &mut window);
         }
 
         let mut measured = LineageMeasurement {
@@ -306,16 +296,24 @@ impl Tracker {
             ("lineage.runs_dropped", dropped_runs),
         ];
         measured.gauges.extend(totals.map(|(name, value)| Gauge { name, attributes: Vec::new(), value }));
-        // The ingest endpoint counts invalid events, and the number of duplicates differs between replicas.
-        for flaw in Flaw::VARIANTS.iter().filter(|flaw| ![Flaw::BadEvent, Flaw::Repeated].contains(flaw)) {
-            let attributes = vec![("flaw", <&str>::from(flaw).to_owned())];
-            measured.gauges.push(Gauge {
-                name: "lineage.flaws",
-                attributes,
-                value: measured.flaws.count(*flaw),
-            });
-        }
+        add_flaw_gauges(&mut measured);
         measured
+    }
+
+    /// Extends the window's updated runs to the parents of their SQL statements, and records what lost
+    /// statements and steps leave unknown. `since` is the start of the window.
+    fn apply_sql_statements(&mut self, since: UnixMillis, window: &mut WindowAccumulator) {
+        // A new SQL statement changes what is known about the run that it belongs to.
+        let owners = window
+            .updated_runs
+            .iter()
+            .filter_map(|key| statements::statement_parent(&self.runs, self.runs.get(key)?));
+        window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
+        window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
+        // A lost statement whose parent is unknown may have touched any data set.
+        if self.uncertainty_check(&window.updated_runs).has_lost_sql_without_parent() {
+            self.record_missed_events(since);
+        }
     }
 
     /// Counts the hazards in programs' own locks and accesses, if the window has new steps.
@@ -596,20 +594,15 @@ impl Tracker {
     /// dropped.
     fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
         let now = self.now;
-        let mut budget = RetentionBudget::default();
-        let steps = std::mem::take(&mut self.steps).into_iter().rev();
-        self.steps = steps
-            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && budget.admit(step))
-            .collect();
+        self.evict_steps();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
         let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
         let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
 
-        let mut budget = RetentionBudget::default();
-        let links = &mut self.runs.context_mut().history.links;
-        links.retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && budget.admit(pair));
+        self.evict_links();
+
         // A SQL statement is needed for as long as the run that it belongs to, so it takes the later of their
         // times.
         let activity_times = self.runs.iter().map(|(key, run)| {
@@ -646,6 +639,24 @@ impl Tracker {
         (kept, dropped)
     }
 
+    /// Keeps only the newest steps that are within the delivery delay and fit their budget.
+    fn evict_steps(&mut self) {
+        let now = self.now;
+        let mut budget = RetentionBudget::default();
+        let steps = std::mem::take(&mut self.steps).into_iter().rev();
+        self.steps = steps
+            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && budget.admit(step))
+            .collect();
+    }
+
+    /// Keeps only the newest links that are not idle and fit their budget.
+    fn evict_links(&mut self) {
+        let now = self.now;
+        let mut budget = RetentionBudget::default();
+        let links = &mut self.runs.context_mut().history.links;
+        links.retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && budget.admit(pair));
+    }
+
     /// Returns the runs that must stay in memory under rules 3 even if they ended before `needed_from`,
     /// because they may still affect race detection.
     fn runs_to_retain(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
@@ -664,6 +675,15 @@ impl Tracker {
             may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))
         };
         self.runs.all().filter(is_needed).map(|run| run.name.key).collect()
+    }
+}
+
+/// Adds a `lineage.flaws` gauge for each kind of flaw that all replicas count alike.
+fn add_flaw_gauges(measured: &mut LineageMeasurement) {
+    // The ingest endpoint counts invalid events, and the number of duplicates differs between replicas.
+    for flaw in Flaw::VARIANTS.iter().filter(|flaw| ![Flaw::BadEvent, Flaw::Repeated].contains(flaw)) {
+        let attributes = vec![("flaw", <&str>::from(flaw).to_owned())];
+        measured.gauges.push(Gauge { name: "lineage.flaws", attributes, value: measured.flaws.count(*flaw) });
     }
 }
 

@@ -433,18 +433,7 @@ impl<'a> HappensBeforeChecker<'a> {
         let (namespace, name) = resource;
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
         let mut hazard = Hazard::new(kind, confidence, dataset, remedy);
-        let steps = trace.iter().flat_map(|clocked| clocked.held.iter().chain([&clocked.step]));
-        // The map sorts the events and removes duplicates.
-        for (event, step) in steps.map(|step| (step.event, step)).collect::<BTreeMap<_, _>>() {
-            let verb = match step.operation {
-                StepOperation::Acquire => "acquires",
-                StepOperation::Read => "reads",
-                StepOperation::Write => "writes",
-                StepOperation::Release => "releases",
-            };
-            let (_, name) = step.resource;
-            hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {name}"));
-        }
+        add_trace_to_timeline(&mut hazard, trace);
         if let Some(clocked) = unclear {
             hazard.add_run_note(
                 &clocked.step.event.run,
@@ -452,5 +441,21 @@ impl<'a> HappensBeforeChecker<'a> {
             );
         }
         found.insert(runs, hazard);
+    }
+}
+
+/// Adds the steps of `trace`, and those that acquired the locks held at each, to a hazard's timeline.
+fn add_trace_to_timeline(hazard: &mut Hazard, trace: &[&ClockedStep<'_>]) {
+    let steps = trace.iter().flat_map(|clocked| clocked.held.iter().chain([&clocked.step]));
+    // The map sorts the events and removes duplicates.
+    for (event, step) in steps.map(|step| (step.event, step)).collect::<BTreeMap<_, _>>() {
+        let verb = match step.operation {
+            StepOperation::Acquire => "acquires",
+            StepOperation::Read => "reads",
+            StepOperation::Write => "writes",
+            StepOperation::Release => "releases",
+        };
+        let (_, name) = step.resource;
+        hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {name}"));
     }
 }
