@@ -105,7 +105,6 @@ class PipelineScripts(Scripts):
         time.sleep(self.period - 20)
         self.run.restart_quorate(lambda: self.run.wait_for_third_attempt(name, start))
         self.expect_pause(trial, name, start)
-        trial.is_lingering = True
         self.retire(trial, name)
 
     def two_break(self, trial: Trial) -> None:
