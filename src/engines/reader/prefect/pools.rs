@@ -15,8 +15,8 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The most pools whose late runs are read separately in one poll, because those of other pools fill the first page.
-const MAX_SEPARATE_READS: usize = 4;
+/// The most pages of late runs that one poll reads. Each takes a request of a small quota.
+const MAX_PAGES_OF_LATE_RUNS: usize = 3;
 
 /// A work pool, or one of its queues.
 #[derive(Deserialize)]
@@ -49,6 +49,12 @@ struct PoolRun {
     deployment_id: Option<String>,
     expected_start_time: Option<Time>,
     end_time: Option<Time>,
+}
+
+impl Deployment {
+    fn is_full(&self) -> bool {
+        self.global_concurrency_limit.as_ref().is_some_and(|own| own.active_slots >= own.limit)
+    }
 }
 
 impl PoolRun {
@@ -95,33 +101,25 @@ impl PrefectReader {
         pools: &[&Queue],
         now: UnixMillis,
     ) -> Result<BTreeMap<String, Option<Backlog>>, RequestError> {
-        let (mut late, has_all_runs) = self.list_late_runs(pools).await?;
-        let mut backlogs = BTreeMap::from_iter(pools.iter().map(|pool| (pool.id.clone(), None)));
-        let mut separate_reads = 0;
-        // One page covers all pools. If it is full, a few of the pools that it lacks get a request of their
-        // own.
-        let mut pools_read = Vec::new();
-        for pool in pools {
-            let may_be_crowded_out = !has_all_runs && !late.iter().any(|run| run.is_in(pool));
-            if may_be_crowded_out {
-                if separate_reads == MAX_SEPARATE_READS {
-                    continue;
-                }
-                separate_reads += 1;
-                let (its_late_runs, _) = self.list_late_runs(&[pool]).await?;
-                late.extend(its_late_runs);
-            }
-            pools_read.push(pool);
+        // A few pools can fill a page, so each further page is only for the pools that have not appeared yet.
+        let mut late = Vec::new();
+        let mut unread = pools.to_vec();
+        for _ in 0..MAX_PAGES_OF_LATE_RUNS {
+            let (page, has_all_runs) = self.list_late_runs(&unread).await?;
+            unread.retain(|pool| !has_all_runs && !page.iter().any(|run| run.is_in(pool)));
+            late.extend(page);
         }
 
         self.retain_startable(&mut late).await?;
         let last_ends = self.read_last_ends(pools, now).await?;
-        for pool in pools_read {
-            let its_late_runs = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
+        let mut backlogs = BTreeMap::new();
+        for pool in pools {
+            let its_runs = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
             let last_end = last_ends.get(&pool.id).copied();
-            let is_moving = !its_late_runs.is_empty() && is_moving(&its_late_runs, last_end, now);
-            backlogs
-                .insert(pool.id.clone(), Some(Backlog { waiting: its_late_runs.len() as u64, is_moving }));
+            let is_moving = !its_runs.is_empty() && is_moving(&its_runs, last_end, now);
+            let was_read = !unread.iter().any(|other| other.id == pool.id);
+            let backlog = Backlog { waiting: its_runs.len() as u64, is_moving };
+            backlogs.insert(pool.id.clone(), was_read.then_some(backlog));
         }
         Ok(backlogs)
     }
@@ -180,14 +178,18 @@ impl PrefectReader {
         let filter = json!({ "deployments": { "id": { "any_": deployment_ids } } });
         let deployments: Vec<Deployment> = self.read_all("/deployments/filter", &filter).await?;
 
-        for queue in queues.iter().filter(|queue| queue.holds_runs_back()) {
-            late.retain(|run| run.work_queue_id.as_ref() != Some(&queue.id));
-        }
-        for Deployment { id, global_concurrency_limit } in &deployments {
-            if global_concurrency_limit.as_ref().is_some_and(|own| own.active_slots >= own.limit) {
-                late.retain(|run| run.deployment_id.as_ref() != Some(id));
-            }
-        }
+        // Prefect's order is not stable between pages. A run whose queue or deployment was missed does not count.
+        let has_open_queue = |run: &PoolRun| {
+            queues
+                .iter()
+                .any(|queue| run.work_queue_id.as_ref() == Some(&queue.id) && !queue.holds_runs_back())
+        };
+        let has_open_deployment = |run: &PoolRun| {
+            deployments
+                .iter()
+                .any(|deployment| run.deployment_id.as_ref() == Some(&deployment.id) && !deployment.is_full())
+        };
+        late.retain(|run| has_open_queue(run) && has_open_deployment(run));
         Ok(())
     }
 }
