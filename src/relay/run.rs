@@ -343,7 +343,7 @@ impl SenderHandle {
         let state = self.state.snapshot();
         ReplicaStatus {
             name: replica.name.clone(),
-            address: replica.address.clone(),
+            address: quorate_runtime::http::client::without_logins(&replica.address).into_owned(),
             reach: state.reach,
             next_try_ms: self.breaker.status().next_try_ms,
             trouble: state.last_error,

@@ -22,6 +22,7 @@ use crate::{
 use quorate_disk::{FileLock, LOCK_FILE};
 use quorate_engines::SecretSource;
 use quorate_pager::STATE_FILE;
+use quorate_runtime::http::client::{is_confidential, split_login};
 
 const DELIVERY_KEYS: [&str; 4] = ["webhook_url_file", "destination", "route", "send_error_text"];
 /// `quorate up` decides these.
@@ -103,6 +104,14 @@ pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, 
 fn write_engine(directory: &TeamDirectory, starter: Starter, mut keys: Table) -> Result<(), TeamError> {
     if let Some(allows_http) = keys.remove("in_clear") {
         keys.insert("allow_http".to_owned(), allows_http);
+    }
+    // The agent does not send a URL's login unencrypted unless that is allowed, and the watcher would refuse to start.
+    let allows_http = keys.get("allow_http").and_then(Value::as_bool) == Some(true);
+    if let Some(Value::String(url)) = keys.get_mut("url")
+        && !allows_http
+        && !is_confidential(url)
+    {
+        *url = split_login(url).0.into_owned();
     }
     keys.insert("type".to_owned(), <&str>::from(starter).into());
     write_file(directory, &Table::from_iter([("engine".to_owned(), vec![keys].into())]))

@@ -129,7 +129,9 @@ fn parse_replica(text: &str) -> anyhow::Result<RelayDestination> {
         return Ok(RelayDestination { name: name.to_owned(), address: parse_ingest_url(url)? });
     }
     let address = parse_ingest_url(text)?;
-    let name = address.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(&address);
+    // The name appears in metrics and in the queue's files.
+    let (public, _) = quorate_runtime::http::client::split_login(&address);
+    let name = public.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(&public);
     Ok(RelayDestination { name: name.to_owned(), address })
 }
 

@@ -165,7 +165,9 @@ impl RawEngine {
             return Err("url: it must start with https:// or http://");
         }
         if has_ambiguous_login(url) {
-            return Err("url: in a password, write `/`, `?` and `#` as %2F, %3F and %23");
+            return Err(
+                "url: in a password, write `/`, `?` and `#` as %2F, %3F and %23, and in a path, `@` as %40",
+            );
         }
         let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
         let files =
