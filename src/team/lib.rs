@@ -17,6 +17,7 @@ mod restore;
 mod starter;
 mod supervise;
 mod switch;
+mod unpacking;
 mod watcher;
 
 pub use backup::{Backup, back_up};

@@ -13,13 +13,12 @@ use toml::Table;
 
 use crate::{
     TeamDirectory, TeamError,
-    archive::unpack,
     backup::{DUMP, read_membership},
-    compression::read_decompressed,
     create::peer_keys,
     database,
     directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, Staging},
     error::at,
+    unpacking::unpack_in_background,
 };
 use quorate_client::{access::roots_cache_file, files::read_root};
 use quorate_config::{
@@ -146,18 +145,6 @@ pub async fn restore(
     };
     staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
-}
-
-/// Unpacks an archive, and returns the time of its backup. A pipe can block for ever, so a thread of its own reads it,
-/// which neither a signal nor the runtime's shutdown has to wait for.
-async fn unpack_in_background(archive: File, directory: PathBuf) -> io::Result<UnixMillis> {
-    let (sender, unpacked) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().spawn(move || {
-        // The archive has its own checksums, so a complaint about padding after it does not matter.
-        let read = read_decompressed(archive, |input| unpack(input, Some(&directory)));
-        drop(sender.send(read.map(|read| read.value)));
-    })?;
-    unpacked.await.map_err(io::Error::other)?
 }
 
 pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
