@@ -205,6 +205,9 @@ fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
         // Another process holds the lock.
         Ok(None) => Err(StartError::Folder(FileDiskError::InUse { path: path.to_owned() }).into()),
         Ok(lock) => Ok(lock),
-        Err(_) => Ok(None),
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, directory = %path.display(), %error, "cannot lock replica.lock");
+            Ok(None)
+        }
     }
 }
