@@ -283,7 +283,6 @@ impl Source {
     /// Starts the task that fetches a new view whenever a page asks for one. It ends after the `Source` is
     /// dropped.
     pub(crate) fn start(access: ClusterAccess, link: Link) -> Self {
-        // If connecting fails, keep the old link, and wait a whole interval before the next attempt.
         let mut link = Arc::new(link);
         let demand = Arc::new(Notify::new());
         let (sender, latest) = watch::channel((Arc::clone(&link), None));
@@ -296,6 +295,7 @@ impl Source {
                 let started = Instant::now();
                 let mut fetched = View::fetch(Arc::clone(&link), view.as_deref()).await;
                 if fetched.needs_new_link() {
+                    // If connecting fails, keep the old link, and wait a whole interval before the next attempt.
                     let reopened = Link::open(&access, Some(&link.roots)).await;
                     link = Arc::new(
                         reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),

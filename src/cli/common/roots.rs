@@ -114,10 +114,10 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
     }
     // Clients learn of a root from replicas that keep their API address. That cannot be required after a lost
     // quorum, with a single replica, or if the next root has no API addresses.
-    let may_strand_clients = next.recovery.is_some()
+    let is_allowed_to_strand_clients = next.recovery.is_some()
         || before.root().replicas.len() == 1
         || next.replicas.iter().all(|replica| replica.api.is_none());
-    if may_strand_clients {
+    if is_allowed_to_strand_clients {
         return None; // `quorate cluster propose` only warns in these cases.
     }
     let why = stranded_clients_warning(before, next)?;

@@ -95,7 +95,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     let pipelines =
         WatcherClient::ask_team::<Vec<PipelineExplanation>>(&arguments.replicas.access, &path).await;
     let pipelines = match pipelines {
-        // A watcher keeps no history, so its answer does not apply to an earlier time.
+        // The watcher explains only the present.
         Some(Ok(pipelines)) if at.is_none() => pipelines,
         Some(_) | None => Vec::new(),
     };

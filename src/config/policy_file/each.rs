@@ -47,7 +47,7 @@ pub(super) fn check_targets(
             None => vec![table.into_file_target(index, source)?],
         };
         for target in rows {
-            // A duplicate is reported at its row, or at the table's `id_span` if the table has no rows.
+            // A duplicate is reported at its row, or at the table's `id` if the table has no rows.
             let span = target.row.clone().unwrap_or(id_span.clone());
             if let Some(duplicate) = targets.insert(target.id.clone(), target) {
                 return Err(source.error(span, format!("target {} appears twice", duplicate.id)));
