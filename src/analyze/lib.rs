@@ -284,6 +284,7 @@ mod expression;
 mod scaling;
 pub mod series;
 mod threshold;
+mod zero;
 
 pub use analyzer::Analyzer;
 pub use detector_io::TargetStates;

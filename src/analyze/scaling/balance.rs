@@ -5,6 +5,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::readings::{JobReadings, has_lost_samples, is_never_seen, to_float, to_quantity};
+use crate::zero::AtLeastZero as _;
 use quorate_documents::{finding::Interval, reading::IndicatorReading};
 use quorate_types::UnixMillis;
 
@@ -126,9 +127,9 @@ impl Balance {
 
         // Every job that arrived has finished, or has raised one of the gauges.
         let balance = finished + census.waiting + census.running - earlier.waiting - earlier.running;
-        let arrived = (balance - self.uncounted).max(0.0);
+        let arrived = (balance - self.uncounted).at_least_zero();
         // Jobs that were cancelled are never counted, so they must not hide the arrivals of later periods.
-        self.uncounted = (-balance).max(0.0);
+        self.uncounted = (-balance).at_least_zero();
         self.work += earlier.running.midpoint(census.running) * (now - earlier.at);
         let fresh = |value| IndicatorReading::Fresh(count(value, self.was_partial));
         // Work is of use only with a count of finished jobs, so it accumulates until there is one.

@@ -11,6 +11,7 @@ use super::{
     readings::{has_lost_samples, is_never_seen, to_float},
 };
 use crate::capacity::WorkloadReadings;
+use crate::zero::AtLeastZero as _;
 use quorate_documents::{policy::JobSeries, reading::IndicatorReading};
 use quorate_types::Quantity;
 
@@ -109,7 +110,7 @@ impl Checks {
             && samples.running.is_none()
         {
             demand.running =
-                (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).max(0.0);
+                (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).at_least_zero();
         }
         self.update_progress(samples, workload, demand, setting);
         if let IndicatorReading::Fresh(waiting) = backlog {
@@ -193,7 +194,8 @@ impl Checks {
         let started = samples.arrivals.unwrap_or(0.0) - (samples.backlog - backlog);
         let earlier = demand.decay_running(running, samples.now - since, setting.wait);
         let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
-        let running = (earlier + started - finished).min(setting.pool.ready() * setting.concurrency).max(0.0);
+        let running =
+            (earlier + started - finished).min(setting.pool.ready() * setting.concurrency).at_least_zero();
         self.estimated = Some((samples.now, samples.backlog, running));
         running
     }

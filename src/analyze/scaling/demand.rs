@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use super::pool::PLAN_DELAY;
+use crate::zero::AtLeastZero as _;
 
 /// The time constants of the two arrival rates, as multiples of the allowed wait. The job duration is added.
 const SLOW_RATE_WAITS: f64 = 5.0;
@@ -227,7 +228,7 @@ impl Demand {
         let earlier = self.decay_running(self.running, passed.unwrap_or(0.0), wait);
         let running = earlier + started - finished.map_or(0.0, |(jobs, _)| jobs);
         // While jobs wait, every ready worker is assumed to be busy.
-        let estimate = if backlog > 0.0 { ready } else { running.max(0.0).min(ready) };
+        let estimate = if backlog > 0.0 { ready } else { running.at_least_zero().min(ready) };
         self.running = samples.running.unwrap_or(estimate);
         self.backlog = backlog;
     }

@@ -8,6 +8,7 @@ use super::{
     pool::{PLAN_DELAY, Pool},
     progress::Pace,
 };
+use crate::zero::AtLeastZero as _;
 
 /// The part of the allowed wait beyond which a job's start is at risk, and the part that a new size aims for.
 const RISK_WAIT: f64 = 0.92;
@@ -76,7 +77,7 @@ impl Forecast<'_> {
 
     /// Returns the part of a recent rise of the arrival rate that is expected to last.
     pub(super) fn lasting_rise(&self) -> f64 {
-        RISE_SHARE * (self.demand.fast_rate - self.demand.slow_rate).max(0.0)
+        RISE_SHARE * (self.demand.fast_rate - self.demand.slow_rate).at_least_zero()
     }
 
     /// Returns an arrival rate that follows a fall quickly and a rise slowly.
@@ -135,7 +136,7 @@ impl Forecast<'_> {
         for cohort in demand.cohorts.iter().rev() {
             let deadline = cohort.from.midpoint(cohort.until) + allowed - now;
             workers = workers.max(self.workers_to_start(jobs_ahead * cost_fraction, deadline.max(soonest)));
-            jobs_ahead = (jobs_ahead - cohort.jobs).max(0.0);
+            jobs_ahead = (jobs_ahead - cohort.jobs).at_least_zero();
         }
 
         let horizon_end = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
@@ -184,8 +185,8 @@ impl Forecast<'_> {
         let Setting { wait, is_braked, .. } = self.setting;
         let demand = self.demand;
         // Only the part of the reaction time that exceeds the allowed wait needs workers in advance.
-        let load =
-            self.load(demand.slow_rate.max(demand.fast_rate)) * (1.0 - wait / self.reaction_time()).max(0.0);
+        let load = self.load(demand.slow_rate.max(demand.fast_rate))
+            * (1.0 - wait / self.reaction_time()).at_least_zero();
         let for_long_jobs = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
         let spare = (for_long_jobs * (load / self.setting.concurrency).sqrt())
             .max(SPARE_FRACTION * load)
@@ -200,7 +201,8 @@ impl Forecast<'_> {
     pub(super) fn expected_wait(&self) -> f64 {
         let ready = self.setting.pool.ready().max(1e-3);
         let time = self.demand.interval + PLAN_DELAY;
-        let work = self.load(self.backlog) + (self.load(self.demand.fast_rate) - ready).max(0.0) * time;
+        let work =
+            self.load(self.backlog) + (self.load(self.demand.fast_rate) - ready).at_least_zero() * time;
         work / ready
     }
 
@@ -216,5 +218,5 @@ impl Forecast<'_> {
 
 /// Rounds up to whole workers. The tolerance keeps the tail of a decaying rate from costing one.
 fn round_up(workers: f64) -> f64 {
-    (workers - 0.01).ceil().max(0.0)
+    (workers - 0.01).ceil().at_least_zero()
 }

@@ -12,6 +12,7 @@ use super::{
     period::{JUDGED_GROWTH, MIN_JOBS, MIN_SECONDS, Period, Verdict},
     pool::{Increase, MAX_INCREASES, Pool},
 };
+use crate::zero::AtLeastZero as _;
 
 /// The relative difference up to which a measured concurrency is noise around the assumed one.
 const CONCURRENCY_TOLERANCE: f64 = 0.07;
@@ -239,7 +240,8 @@ impl Learner {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));
             // The first measurement has half of the weight, and later ones down to a fifth.
             let weight = 1.0 / f64::from(count.min(3) + 2);
-            self.startup = Some((known + (measured.max(0.0) - known) * weight, count.saturating_add(1)));
+            self.startup =
+                Some((known + (measured.at_least_zero() - known) * weight, count.saturating_add(1)));
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::zero::AtLeastZero as _;
+
 /// The time from a window's end until an agent has applied the plan for it, in seconds.
 pub(super) const PLAN_DELAY: f64 = 7.0;
 /// The number of increases that are remembered. Older ones count as ready.
@@ -36,7 +38,7 @@ impl Pool {
     /// Records the size at the end of a window, and returns by how much it has changed.
     pub(super) fn observe(&mut self, now: f64, size: f64, startup: f64) -> f64 {
         let change = size - self.size;
-        let passed = (now - self.seen_at).max(0.0);
+        let passed = (now - self.seen_at).at_least_zero();
         self.recent_changes /= 1.0 + passed / CHANGE_MEMORY;
         self.starting.retain(|increase| increase.at + startup > now);
         if change != 0.0 {
@@ -50,7 +52,7 @@ impl Pool {
             self.starting.drain(..self.starting.len().saturating_sub(MAX_INCREASES));
         }
         // Workers that are still starting are removed first.
-        let mut removed = (-change).max(0.0);
+        let mut removed = (-change).at_least_zero();
         for increase in self.starting.iter_mut().rev() {
             let workers = removed.min(increase.workers);
             increase.workers -= workers;

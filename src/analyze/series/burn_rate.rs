@@ -23,6 +23,7 @@ use super::{
         is_plausible_non_negative,
     },
 };
+use crate::zero::AtLeastZero as _;
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 const MINUTE_MS: u64 = 60_000;
@@ -103,7 +104,7 @@ impl BurnRate {
     /// Adds the errors and events since the previous call and returns the verdict. `events` is the total,
     /// including the errors.
     pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> DetectorVerdict {
-        let events = events.to_f64().max(0.0);
+        let events = events.to_f64().at_least_zero();
         let errors = errors.to_f64().clamp(0.0, events);
         let first = *self.first_sample_at.get_or_insert(at);
         let seen_for = at.since(first);

@@ -42,6 +42,7 @@ use super::{
         is_plausible_non_negative,
     },
 };
+use crate::zero::AtLeastZero as _;
 use quorate_types::UnixMillis;
 
 /// The number of samples in the long-term mean. A day of five-minute samples has 288.
@@ -286,7 +287,7 @@ impl Novelty {
         // A short history is unreliable.
         let confidence = count_to_f64(samples) / (count_to_f64(samples) + 100.0);
         // NOVELTY-6: a linear series reaches new values all the time, so those near its line count less.
-        let strength = (distance - usual).max(0.0) / unit * confidence * trend_factor;
+        let strength = (distance - usual).at_least_zero() / unit * confidence * trend_factor;
         // NOVELTY-5: an alarm is followed by a cooldown.
         if strength <= 0.0 || !self.alarm.allows_next_alarm(strength, samples) {
             return None;

@@ -4,6 +4,7 @@
 //! Invariant: a verdict has a finding exactly when its score reaches the threshold (SERIES-2).
 
 use super::explanation::Explanation;
+use crate::zero::AtLeastZero as _;
 use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
 /// The minimum score at which a verdict is a finding (SERIES-2).
@@ -38,7 +39,7 @@ impl DetectorVerdict {
     /// Creates a verdict from a `strength` relative to the detector's threshold, so that 1 or more is a
     /// finding. The score is `strength / (strength + 1)`.
     pub(super) fn new(strength: f64, explanation: Explanation) -> Self {
-        let strength = strength.max(0.0);
+        let strength = strength.at_least_zero();
         let score = strength / (strength + 1.0);
         Self { score, finding: (score >= FINDING_THRESHOLD).then_some(explanation) }
     }
