@@ -16,12 +16,12 @@ commit_seed := `printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/nul
 # The Python tests import `rig` from this directory.
 rig_path := justfile_directory() / "tests/support"
 
-# Runs a script of tests/pipelines with the debug build, unless QUORATE_PROGRAM is set.
+# Runs a script of tests/engines/pipelines with the debug build, unless QUORATE_PROGRAM is set.
 pipeline_python := 'QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" ' + \
     'PYTHONPATH="' + rig_path + ':examples/airflow" python3 -B'
 
-# The same for tests/readers and tests/vetoes.
-reader_python := replace(pipeline_python, ":examples/airflow", ":tests/pipelines:examples/airflow")
+# The same for tests/engines/readers and tests/ci/vetoes.
+reader_python := replace(pipeline_python, ":examples/airflow", ":tests/engines/pipelines:examples/airflow")
 
 [private]
 default:
@@ -125,7 +125,7 @@ alerts:
 paging tests="*" seconds="600":
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" QUORATE_SECONDS={{seconds}} \
-        python3 -B -m unittest discover --verbose --start-directory tests/paging --pattern 'test_{{tests}}.py'
+        python3 -B -m unittest discover --verbose --start-directory tests/ci/paging --pattern 'test_{{tests}}.py'
 
 # The part of `paging` that CI runs
 paging-short: (paging "delivery" "50")
@@ -133,23 +133,23 @@ paging-short: (paging "delivery" "50")
 # Set QUORATE_PROGRAM to test an existing binary.
 # Check the vetoes and the agent's checks with real processes and a mock of Airflow (takes a minute)
 vetoes: (_pipeline-programs "debug")
-    {{reader_python}} -m unittest discover --start-directory tests/vetoes
+    {{reader_python}} -m unittest discover --start-directory tests/ci/vetoes
 
 # Requires Postgres, PyPI and the git history.
 # Check the agent's checks on a real Airflow, and run every mix of release 0.3.0 and this one (takes 15 minutes)
 vetoes-long: (_pipeline-programs "debug") _release-0-3-0
-    {{reader_python}} tests/vetoes/real_airflow.py
-    {{reader_python}} tests/vetoes/mixed_releases.py target/release-0.3.0/target/debug/quorate
+    {{reader_python}} tests/ci/vetoes/real_airflow.py
+    {{reader_python}} tests/ci/vetoes/mixed_releases.py target/release-0.3.0/target/debug/quorate
 
 # Requires Prometheus, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
 # Check that restarts lose no event, and that a policy on a PromQL query survives an outage (takes two minutes)
 metrics: (_pipeline-programs "debug")
-    {{pipeline_python}} -m unittest discover --start-directory tests/metrics
+    {{pipeline_python}} -m unittest discover --start-directory tests/ci/metrics
 
 # Requires the git history.
 # Check that no replica loses its standing while monitors of release 0.3.0 and this one are mixed (takes ten minutes)
 metrics-mixed: (_pipeline-programs "debug") _release-0-3-0
-    {{pipeline_python}} tests/metrics/mixed_releases.py target/release-0.3.0/target/debug/quorate
+    {{pipeline_python}} tests/ci/metrics/mixed_releases.py target/release-0.3.0/target/debug/quorate
 
 _release-0-3-0:
     mkdir -p target/release-0.3.0
@@ -241,14 +241,14 @@ kill-loop kills="1000":
 soak minutes="120" *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
-        exec python3 -B tests/soak/soak.py --minutes {{minutes}} {{flags}}
+        exec python3 -B tests/nightly/soak/soak.py --minutes {{minutes}} {{flags}}
 
 # Requires root and perf. Set QUORATE_PROGRAM to test an existing binary.
 # Stress `analyze`, the relay's queue and the journal at 1 to 16 threads, and measure lock waits (takes minutes)
 threads *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
-        exec python3 -B tests/threads/threads.py {{flags}}
+        exec python3 -B tests/nightly/threads/threads.py {{flags}}
 
 # Covers killed leaders, restarts, a first start and a Postgres outage.
 # Print a table of recovery times measured on real processes (takes a few minutes)
@@ -257,7 +257,7 @@ recovery-times:
 
 # Run the store's tests on the named Postgres versions (default: 14 to 18)
 postgres-versions *versions:
-    tests/external/postgres-versions {{versions}}
+    tests/engines/external/postgres-versions {{versions}}
 
 # Requires make and the OpenSSL and zlib headers.
 # Test four relays, one per replica, reading a Kafka topic while the broker is killed
@@ -276,7 +276,7 @@ dbt *flags:
     cargo build --locked
     python3 -m venv target/dbt
     target/dbt/bin/pip install --quiet dbt-core==1.10.23 dbt-postgres==1.9.1 openlineage-dbt==1.54.0
-    PYTHONPATH="{{rig_path}}" target/dbt/bin/python -B tests/external/dbt target/debug/quorate {{flags}}
+    PYTHONPATH="{{rig_path}}" target/dbt/bin/python -B tests/engines/external/dbt target/debug/quorate {{flags}}
 
 # Build a Debian package for older distributions and test it in a temporary systemd container (needs root)
 packages:
@@ -286,7 +286,7 @@ packages:
 # Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 4 with work pending.
 # Test a rolling upgrade from each released version to this one
 upgrade *arguments:
-    PYTHONPATH="{{rig_path}}:tests/upgrade" python3 -B scripts/upgrade {{arguments}}
+    PYTHONPATH="{{rig_path}}:tests/nightly/upgrade" python3 -B scripts/upgrade {{arguments}}
 
 # Lint the drivers in benches/peers, then benchmark quorate against commonware's simplex and Prometheus
 peers *arguments:
@@ -372,7 +372,7 @@ reference: (_reference-pages "--check")
 _reference-pages *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
-        python3 -B tests/reference/generate.py {{flags}}
+        python3 -B tests/ci/reference/generate.py {{flags}}
 
 # A test whose digest changed keeps failing until you pin the new digest in its source.
 # Regenerate tests/transcripts
@@ -406,12 +406,12 @@ proposers:
     fi
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}:$PWD/.tools/mcp" \
-        python3 -B -m unittest discover --start-directory tests/proposers
+        python3 -B -m unittest discover --start-directory tests/ci/proposers
 
 # Requires Chromium, Postgres and promtool, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
 # binary.
 # Drive a browser against the console of a real cluster, and test the dashboards
-console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/console" arguments)
+console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/ci/console" arguments)
 
 # Run the dashboards' queries against a real cluster, without the browser tests of `console`
 dashboards: (console "--pattern test_dashboards.py")
@@ -424,7 +424,7 @@ health:
     set -euo pipefail
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
-        python3 -B -m unittest discover --start-directory tests/health
+        python3 -B -m unittest discover --start-directory tests/nightly/health
 
 # Requires Prometheus and Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
 # binary.
@@ -435,31 +435,31 @@ senders minutes="20" *flags:
     target/senders/bin/pip install --quiet --disable-pip-version-check opentelemetry-sdk==1.46.2 \
         opentelemetry-exporter-otlp-proto-grpc==1.46.2 prometheus-client==0.27.0
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
-        exec target/senders/bin/python -B tests/senders/senders.py --minutes {{minutes}} {{flags}}
+        exec target/senders/bin/python -B tests/nightly/senders/senders.py --minutes {{minutes}} {{flags}}
 
 # The pages use the default ports, so stop any local cluster first. Requires the programs that `scripts/setup test`
 # installs. Set QUORATE_PROGRAM to test an existing binary.
 # Run the commands and configuration blocks of the manual's pages (default: all)
 manual pages="*":
-    ls tests/manual/test_{{replace(pages, "-", "_")}}.py >/dev/null
+    ls tests/nightly/manual/test_{{replace(pages, "-", "_")}}.py >/dev/null
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
-        python3 -B -m unittest discover --verbose --start-directory tests/manual --pattern 'test_{{replace(pages, "-", "_")}}.py'
+        python3 -B -m unittest discover --verbose --start-directory tests/nightly/manual --pattern 'test_{{replace(pages, "-", "_")}}.py'
 
 # Regenerate the screenshots of the console in docs/images
-screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")
+screenshots: (_console-python "debug" "tests/ci/console/screenshots.py" "docs/images")
 
 # Measure how long each page of the console takes with a large fleet (takes five minutes)
-bench-console targets="5000": (_console-python "release" "tests/console/bench.py" targets)
+bench-console targets="5000": (_console-python "release" "tests/ci/console/bench.py" targets)
 
 _console-python profile program arguments:
     #!/usr/bin/env bash
     set -euo pipefail
-    wanted=$(python3 --version && cat tests/console/requirements.txt)
+    wanted=$(python3 --version && cat tests/ci/console/requirements.txt)
     if [ "$(cat .tools/console/installed 2>/dev/null)" != "$wanted" ]; then
         rm -rf .tools/console
         PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: \
-            --target .tools/console --requirement tests/console/requirements.txt
+            --target .tools/console --requirement tests/ci/console/requirements.txt
         echo "$wanted" >.tools/console/installed
     fi
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate {{ if profile == "release" { "--release" } else { "" } }}
@@ -470,13 +470,13 @@ _console-python profile program arguments:
 # installs Airflow.
 # Run the named incidents (default: all) on a real Airflow (a few minutes each; not in CI)
 airflow *incidents:
-    tests/external/airflow {{ incidents }}
+    tests/engines/external/airflow {{ incidents }}
 
 # Requires Postgres and PyPI. The versions are 3.3, 3.1, 3.0, 2.11 and 2.10.
 # Compare the Airflow reader with the database of a real Airflow after random actions (15 minutes per version)
 airflow-reader versions="3.3 2.11" *flags: (_pipeline-programs "debug")
     for version in {{versions}}; do \
-        {{pipeline_python}} tests/pipelines/compare_reader.py "$version" {{flags}}; \
+        {{pipeline_python}} tests/engines/pipelines/compare_reader.py "$version" {{flags}}; \
     done
 
 # Run the short version of `airflow-reader` that is part of CI (takes two minutes)
@@ -486,27 +486,27 @@ airflow-short: (airflow-reader "3.3" "--steps=36" "--seed=1")
 # Check the verdicts of `quorate scan` on a real Airflow with a DAG for each situation (3 minutes per version)
 airflow-situations versions="3.3 2.11": (_pipeline-programs "debug")
     for version in {{versions}}; do \
-        QUORATE_AIRFLOW=$version {{pipeline_python}} -m unittest discover --verbose --start-directory tests/pipelines; \
+        QUORATE_AIRFLOW=$version {{pipeline_python}} -m unittest discover --verbose --start-directory tests/engines/pipelines; \
     done
 
-# Requires PyPI, `temporal` and the programs listed in tests/external/kube-server.
+# Requires PyPI, `temporal` and the programs listed in tests/engines/external/kube-server.
 # Test the readers on real engines: a random comparison, the situations and each engine's traps (20 minutes per engine)
 readers engines="prefect dagster temporal kubernetes argo": (_pipeline-programs "debug")
     for engine in {{engines}}; do \
-        {{reader_python}} tests/readers/compare.py "$engine"; \
-        {{reader_python}} tests/readers/situations.py "$engine"; \
-        {{reader_python}} "tests/readers/test_$engine.py"; \
+        {{reader_python}} tests/engines/readers/compare.py "$engine"; \
+        {{reader_python}} tests/engines/readers/situations.py "$engine"; \
+        {{reader_python}} "tests/engines/readers/test_$engine.py"; \
     done
 
 # Run the part of `readers` that is part of CI, with a real Prefect and its worker (takes two minutes)
 readers-short: (_pipeline-programs "debug")
-    {{reader_python}} tests/readers/test_prefect.py Quick
+    {{reader_python}} tests/engines/readers/test_prefect.py Quick
 
 # Requires Postgres, Alertmanager and PyPI. Set QUORATE_PROGRAM to test an existing binary. `--help` lists the flags.
 # Check the pages of `quorate watch` for 100 real DAGs under random breakages, outages and kills (takes two hours)
 watch-soak *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
-    {{pipeline_python}} tests/pipelines/watch_soak.py {{flags}}
+    {{pipeline_python}} tests/engines/pipelines/watch_soak.py {{flags}}
 
 # Run the short, fixed scenario of `watch-soak` that is part of CI (takes two minutes)
 watch-short: (watch-soak "--short" "--base-port=25010")
@@ -517,12 +517,12 @@ watch-guide: (manual "watch")
 # Requires Postgres and PyPI. `--serve` only starts the seeded Airflow.
 # Measure `quorate scan` and the reader on a real Airflow with 1,000 DAGs and 200,000 runs (takes 15 minutes)
 bench-scan *flags: (_pipeline-programs "release")
-    {{replace(pipeline_python, "/debug/", "/release/")}} tests/pipelines/bench.py {{flags}}
+    {{replace(pipeline_python, "/debug/", "/release/")}} tests/engines/pipelines/bench.py {{flags}}
 
-# tests/pipelines/nightly_runs.py describes the files that the directory must contain.
+# tests/engines/pipelines/nightly_runs.py describes the files that the directory must contain.
 # Count the warnings and pages that the rule for pipelines gives for recorded nightly jobs
 pipelines-on-runs directory: (_pipeline-programs "release")
-    {{replace(pipeline_python, "/debug/", "/release/")}} tests/pipelines/nightly_runs.py {{quote(directory)}}
+    {{replace(pipeline_python, "/debug/", "/release/")}} tests/engines/pipelines/nightly_runs.py {{quote(directory)}}
 
 # Set QUORATE_PROGRAM to test an existing binary, which needs `quorate-pipeline-probe` in the same directory.
 _pipeline-programs profile:
@@ -554,54 +554,54 @@ hostile-source seconds="60":
 # Uses slow headers, slow bodies, slow reads and range requests.
 # Check that a replica serves honest clients during slow HTTP attacks (takes minutes; not in CI)
 slowhttptest:
-    tests/external/slowhttptest
+    tests/engines/external/slowhttptest
 
 # Requires `vault` on the PATH, for example from conda-forge.
 # Test owner and operator keys in a real Vault
 vault:
     cargo build --locked
-    tests/external/vault target/debug/quorate
+    tests/engines/external/vault target/debug/quorate
 
-# Requires the programs listed in tests/external/kube-server. `--save` replaces the responses that CI replays.
+# Requires the programs listed in tests/engines/external/kube-server. `--save` replaces the responses that CI replays.
 # Test the Kubernetes actuator, discovery and logins against a real API server
 kubernetes *flags:
-    tests/external/record-engines kubernetes {{flags}}
+    tests/engines/external/record-engines kubernetes {{flags}}
 
-# Requires Postgres, PyPI and the programs listed in tests/external/kube-server.
+# Requires Postgres, PyPI and the programs listed in tests/engines/external/kube-server.
 # Add, rename and delete the objects of patterns in a real Airflow and a real Kubernetes API server
 patterns *flags:
     cargo build --locked --release --bin quorate
-    PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/patterns/real_engines.py \
+    PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/engines/patterns/real_engines.py \
         "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
 # Requires Postgres, Chromium and PyPI. Set QUORATE_PROGRAM to test an existing binary.
 # Follow docs/one-team.md and docs/remedies.md against a real Airflow, with the console in a browser (takes five minutes)
-remedies: (_console-python "debug" "-m unittest discover --start-directory tests/one_team" "")
+remedies: (_console-python "debug" "-m unittest discover --start-directory tests/engines/one_team" "")
 
 # Follow docs/one-team.md, then crash, restore twice and grow to four parties (takes five minutes, mostly waiting)
 one-team:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo test --locked --workspace --exclude quorate-sim --no-run --quiet
-    PYTHONPATH="{{rig_path}}" exec python3 -B tests/one_team/follow_guide.py \
+    PYTHONPATH="{{rig_path}}" exec python3 -B tests/engines/one_team/follow_guide.py \
         "${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}"
 
-# Requires Postgres, PyPI, `temporal` and the programs listed in tests/external/kube-server. `--save` replaces the
+# Requires Postgres, PyPI, `temporal` and the programs listed in tests/engines/external/kube-server. `--save` replaces the
 # recordings that CI replays.
 # Score the starter policies against a real Airflow, Temporal, Prefect and Dagster
 scorecard *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
-    PYTHONPATH="{{rig_path}}:tests/pipelines:tests/readers:examples/airflow" exec python3 -B tests/scorecard/scorecard.py \
+    PYTHONPATH="{{rig_path}}:tests/engines/pipelines:tests/engines/readers:examples/airflow" exec python3 -B tests/engines/scorecard/scorecard.py \
         "${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" {{flags}}
 
 # Measure a pattern with 5,000 members and 50 changes a minute
 pattern-churn *flags:
     cargo build --locked --release --bin quorate
-    PYTHONPATH="{{rig_path}}" exec python3 -B tests/patterns/churn.py "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
+    PYTHONPATH="{{rig_path}}" exec python3 -B tests/engines/patterns/churn.py "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
-# Requires root, helm and the programs listed in tests/external/kube-server.
+# Requires root, helm and the programs listed in tests/engines/external/kube-server.
 # Install the Helm chart in a real API server, and run its pods as local processes
 helm:
     cargo build --locked
-    PYTHONPATH="{{rig_path}}" python3 -B tests/external/helm
+    PYTHONPATH="{{rig_path}}" python3 -B tests/engines/external/helm
 
 [private]
 sdk-packages:
@@ -609,14 +609,14 @@ sdk-packages:
     python3 -m venv target/sdks
     target/sdks/bin/pip install --quiet temporalio==1.38.0 opentelemetry-sdk==1.46.2 opentelemetry-exporter-otlp-proto-grpc==1.46.2
 
-# Requires `temporal` and the programs listed in tests/external/kube-server. `--save` replaces the responses that CI replays.
+# Requires `temporal` and the programs listed in tests/engines/external/kube-server. `--save` replaces the responses that CI replays.
 # Test the Temporal actuators, then run a whole incident with a real server and workers (takes minutes)
 temporal *flags: sdk-packages
-    tests/external/record-engines temporal {{flags}}
-    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/external/temporal target/debug/quorate
+    tests/engines/external/record-engines temporal {{flags}}
+    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/engines/external/temporal target/debug/quorate
 
 # Requires `temporal`, `node` and `npm`.
 # Test OTLP/gRPC with the Python and Node SDKs and a Temporal worker
 grpc-exporters: sdk-packages
     npm install --silent --prefix target/sdks @opentelemetry/sdk-metrics@2.12.2 @opentelemetry/exporter-metrics-otlp-grpc@0.223.3
-    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/external/grpc-exporters target/debug/quorate target/sdks
+    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/engines/external/grpc-exporters target/debug/quorate target/sdks

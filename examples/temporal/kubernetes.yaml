@@ -1,4 +1,4 @@
-# The workers' Deployment, and a service account that can only scale it. tests/external/temporal has no
+# The workers' Deployment, and a service account that can only scale it. tests/engines/external/temporal has no
 # kubelet, so the image is a placeholder.
 apiVersion: apps/v1
 kind: Deployment

@@ -3,7 +3,7 @@
     python3 examples/temporal/worker.py 127.0.0.1:7233 http://127.0.0.1:4317 worker-1
 
 After SIGTERM it accepts no new activities, finishes those in flight and exits.
-tests/external/temporal runs it.
+tests/engines/external/temporal runs it.
 """
 
 # mypy: disable-error-code="import-not-found,untyped-decorator"

@@ -1,7 +1,7 @@
 //! An HTTP server that replays the responses of a real engine from `tests/data/recorded/`.
 //!
 //! If `QUORATE_RECORD_FROM` is an engine's URL, the server forwards the requests to it instead, and saves the
-//! exchanges in the directory `QUORATE_RECORD_TO`. `tests/external/record-engines` does that. A path that
+//! exchanges in the directory `QUORATE_RECORD_TO`. `tests/engines/external/record-engines` does that. A path that
 //! starts with `/as/USER` is forwarded as that Kubernetes user.
 //!
 //! Invariant: a replay succeeds only if the test sends exactly the recorded requests, in order.

@@ -1,4 +1,4 @@
-//! Tests the client's logins and its handling of versions. tests/pipelines runs it against real servers.
+//! Tests the client's logins and its handling of versions. tests/engines/pipelines runs it against real servers.
 
 use std::sync::{
     Arc,

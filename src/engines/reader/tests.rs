@@ -1,4 +1,4 @@
-//! Checks the translation of records that take hours to arise in a real engine. `tests/readers` has the real ones.
+//! Checks the translation of records that take hours to arise in a real engine. `tests/engines/readers` has the real ones.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! A stand-in for the read-only routes of Airflow 3, with records that a real server would need months to produce.
 //!
-//! tests/pipelines checks the same routes against real servers. Invariant: it has no route that changes anything.
+//! tests/engines/pipelines checks the same routes against real servers. Invariant: it has no route that changes anything.
 
 use std::{
     collections::BTreeMap,
