@@ -167,15 +167,10 @@ python:
     scripts/setup python
     tests/checks/python/check
 
-# Skipped if deny.toml and Cargo.lock still match the checksums in `deny.sha256`.
 # Check dependency licences, duplicate crates and crate sources
 deny:
-    #!/usr/bin/env bash
-    set -euo pipefail
-    sha256sum --check --quiet deny.sha256 && exit
     scripts/setup deny
     PATH="$PWD/.tools/bin:$PATH" cargo deny --locked check licenses bans sources
-    sha256sum deny.toml Cargo.lock >deny.sha256
 
 # It downloads the RustSec database, so it is a step of a release and not of CI.
 # Check the dependencies for security advisories
