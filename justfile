@@ -532,7 +532,7 @@ fleet-life dags="5000":
 tidy:
     cargo test --locked --test tidy
 
-# List files and functions that exceed the size guidelines
+# Check that no Rust file has more than 700 lines besides its tests
 sizes:
     tests/checks/sizes
 
