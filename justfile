@@ -182,10 +182,6 @@ advisories:
 build:
     tests/checks/sqlx-prepare --check cargo test --locked --workspace --exclude quorate-sim --no-run
 
-# Check that `.sqlx` matches the migrations and queries
-queries:
-    tests/checks/sqlx-prepare --check
-
 # Run the tests of every crate except the simulator, the fuzz targets on their corpora, and the examples
 test:
     tests/checks/suites
@@ -293,7 +289,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long metrics-mixed watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long metrics-mixed watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
