@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import rig
+from shown_output import missing_lines
 
 FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 # Blocks in these languages are output or figures.
@@ -46,25 +47,6 @@ def find_blocks(markdown: str) -> list[Block]:
         elif end_of_input is not None and not markdown[end_of_input : fence.start()].strip():
             blocks[-1].shown_output = text
     return blocks
-
-
-def mask_variable_words(line: str) -> str:
-    """Masks the words that differ between runs, such as times and digests, but not changes of state."""
-    words = line.split()
-
-    def mask(index: int, word: str) -> str:
-        is_state = "->" in words[max(index - 1, 0) : index + 2] and word.isdigit()
-        is_json = word.startswith("{")
-        return word if is_state or is_json or not re.search(r"\d|\.\.|^[a-f]{4,}$", word) else "#"
-
-    return " ".join(mask(index, word) for index, word in enumerate(words))
-
-
-def missing_lines(shown: str, output: str) -> list[str]:
-    """Returns the lines of `shown` that `output` lacks. A line of three dots stands for omitted lines."""
-    printed = {mask_variable_words(line) for line in output.splitlines()}
-    lines = (line for line in shown.splitlines() if line.strip() not in ("", "..."))
-    return [line for line in lines if mask_variable_words(line) not in printed]
 
 
 def interrupt(process: rig.Process) -> None:
@@ -106,6 +88,12 @@ class PageTest(unittest.TestCase):
         block = min(matches, key=lambda match: match.is_covered)
         block.is_covered = True
         return block
+
+    def expect_instead(self, shown: str, actual: str) -> None:
+        """Changes the expected output from here on, where the test's setup differs from the page's."""
+        self.assertTrue(any(shown in block.shown_output for block in self.blocks), f"no output has {shown!r}")
+        for block in self.blocks:
+            block.shown_output = block.shown_output.replace(shown, actual)
 
     def save(self, fragment: str, file: str, before: str = "", after: str = "") -> None:
         """Writes a configuration block to a file, between the text that completes it."""

@@ -107,6 +107,9 @@ class Deploy(PageTest):
         self.go_to(0)
         self.environment |= {"QUORATE_REPLICAS": survivors, "QUORATE_PROFILE": "default"}
         self.wait_for_output("quorate cluster show", "epoch 2")
+        # The page shows the first change of epoch. This is the second, and only three replicas are left.
+        self.expect_instead("root-2.json: signed", "root-3.json: signed")
+        self.expect_instead("2 has started, confirmed by 3 of 4", "3 has started, confirmed by 2 of 3")
         self.sign_and_submit({"root-2.json": "root-3.json"} | after)
         del self.environment["QUORATE_REPLICAS"], self.environment["QUORATE_PROFILE"]
         self.start_new_replica(8, {"root-2.json": "root-3.json"})

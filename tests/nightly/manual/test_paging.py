@@ -25,6 +25,7 @@ class Paging(IncidentTest):
         self.restart_replica("r3", before=keys, after=tables)
         self.exports += f"export QUORATE_REPLICAS={REPLICA_URLS[3]}\n"
 
+        self.expect_instead("http://127.0.0.1:7102", REPLICA_URLS[3])
         self.run_block("quorate test-page")
         wait_for("/heartbeat", b"")
         self.queued = 80

@@ -41,6 +41,8 @@ class Telemetry(page.PageTest):
 
     def check_formats(self):
         faster = {"quorate dev": "quorate dev --speed 3 --ready-file ready.json"}
+        # `--speed` divides the policy's duration.
+        self.expect_instead("at least 100 for 30 s", "at least 100 for 10 s")
         cluster = self.start_block("quorate dev", "dev.log", faster)
         rig.wait_until((self.directory / "ready.json").exists, "the cluster to start")
         self.run_block("/v1/samples")
