@@ -10,7 +10,7 @@ import json
 import math
 import re
 import statistics
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -78,7 +78,7 @@ class PauseOracle(Oracle):
 
     def list_expectations(self) -> list[Expectation]:
         """A summary at the first start counts as a page for each of its members."""
-        pages = list(self._expect_engine())
+        pages = merge_outages(self._expect_engine())
         for name, dag in self.recording.dags.items():
             own = self._expect_dag(name, dag)
             for pause in self.pauses.get(name, []):
@@ -97,6 +97,19 @@ class PauseOracle(Oracle):
         openings = max([1, *(page.openings for page in joined)])
         page = Expectation(paused.page, Interval(first, end), [*certain, Interval(start, end)], openings)
         return [*(other for other in pages if other not in joined), page]
+
+
+def merge_outages(outages: Iterable[Expectation]) -> list[Expectation]:
+    """An engine has one page, however many of its components are down at once."""
+    merged: list[Expectation] = []
+    for outage in sorted(outages, key=lambda outage: outage.possible):
+        if merged and outage.possible.start <= merged[-1].possible.end:
+            first = merged[-1]
+            first.possible = Interval(first.possible.start, max(first.possible.end, outage.possible.end))
+            first.certain += outage.certain
+        else:
+            merged.append(outage)
+    return merged
 
 
 @dataclasses.dataclass
@@ -192,7 +205,7 @@ class Score:
         return history
 
     def find_unlisted(self, alerts: Sequence[dict[str, Any]], now: float, count: int) -> list[str]:
-        """Returns the titles of the watcher's pages that no alert names, if a summary counts exactly those."""
+        """Returns the watcher's pages that no alert names, if a summary counts exactly those."""
         if not count:
             return []
         earlier = [line["incidents"] for line in self.incidents if line["at"] <= now]

@@ -248,6 +248,8 @@ class PipelineScripts(Scripts):
 
     def dies(self, components: Sequence[str]) -> Script:
         def script(_: Trial) -> None:
+            # The page for an earlier outage must end first.
+            time.sleep(PAGE_SECONDS)
             for component in components:
                 self.run.kill(component)
             time.sleep(LAST_OUTAGE_SECONDS)
