@@ -115,7 +115,7 @@ impl LineageRun {
         let restarts_after_end = both
             .is_some_and(|((_, last_start), (first_end, _))| last_start > first_end.plus(WORKFLOW_END_GRACE));
         if self.exclusion == ExclusionReason::Rejected {
-            // A placeholder stands in for one of the run's events.
+            // A placeholder replaces one of the run's events.
             Some(Flaw::BadEvent)
         } else if self.exclusion == ExclusionReason::Unconfirmed {
             // The run's end may have been among missed events.

@@ -22,13 +22,16 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
         }
     }
     let prefixes: BTreeSet<&str> = defined.keys().filter_map(|label| label_prefix(label)).collect();
+    let homes = BTreeSet::from_iter(defined.iter().map(|(label, (path, _))| (label_prefix(label), *path)));
     let mut kept = BTreeSet::new();
     for (path, line, text) in numbered_lines(files) {
         let is_code = path.ends_with(".rs");
         let prose = if is_code { text.split_once("//").map_or("", |(_, comment)| comment) } else { text };
         for label in find_rule_labels(text) {
-            if let Some((home, _)) = defined.get(label) {
-                if is_code && !(path == *home && text.starts_with("//!")) {
+            if defined.contains_key(label) {
+                // Rules with the same prefix refer to each other, which does not show where they are enforced.
+                let is_in_rules = text.starts_with("//!") && homes.contains(&(label_prefix(label), path));
+                if is_code && !is_in_rules {
                     kept.insert(label);
                 }
             } else if label_prefix(label).is_some_and(|prefix| prefixes.contains(prefix)) {

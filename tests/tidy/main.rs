@@ -1,5 +1,5 @@
 //! Checks project-specific rules on the text of the repository: import cycles, log targets, where I/O is
-//! allowed, where quorum arithmetic is allowed, citations of numbered rules, links, and wording.
+//! allowed, where quorum arithmetic is allowed, citations of numbered rules, links, wording, and dense forms of code.
 //!
 //! Style is left to the compiler, clippy and rustfmt. Invariant: every rule has a test that violates it.
 
@@ -9,6 +9,7 @@ mod labels;
 mod library_docs;
 mod links;
 mod messages;
+mod plain_forms;
 mod rules;
 mod source;
 
@@ -23,6 +24,7 @@ use import_cycles::check_import_cycles;
 use labels::check_labels;
 use library_docs::check_library_docs;
 use links::check_links;
+use plain_forms::check_plain_forms;
 use rules::{IO_ALLOWED_FILES, check_io_entry, find_violations};
 
 #[test]
@@ -32,6 +34,7 @@ fn the_repository_has_no_rule_violations() {
     let breaches: Vec<String> = files
         .iter()
         .flat_map(|(path, text)| find_violations(path, text))
+        .chain(files.iter().flat_map(|(path, text)| check_plain_forms(path, text)))
         .chain(IO_ALLOWED_FILES.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
         .chain(check_glossary(&files))

@@ -202,7 +202,7 @@ impl Demand {
                 self.add_finished(jobs, work);
             }
         }
-        // ANA-G2: until a job has finished, the time for which the first ones have run stands in for the
+        // ANA-G2: until a job has finished, the time for which the first ones have run replaces the
         // duration.
         if !self.has_duration() && self.running > 0.0 && finished.is_some() {
             self.unfinished_for += passed.unwrap_or(0.0);
