@@ -29,6 +29,7 @@ mod encoding;
 mod evidence;
 mod heads;
 mod members;
+mod operator_requests;
 mod pauses;
 mod plans;
 mod proposal_progress;
@@ -52,13 +53,12 @@ use super::{
     epoch_context::EpochContext,
     inventory::Inventory,
     offences::EvidenceLog,
-    operations::{OperatorState, RequestEffects, check_supported_by_rules},
+    operations::OperatorState,
     proposal_book::ProposalBook,
     readings::{IndicatorHistory, ValueOrigin},
     selections::SeriesSelectionHistory,
     sliding_counts::SlidingCounts,
     streaks::Streaks,
-    target_controls::TargetControls,
     targets::TargetTable,
     waiting::WaitingRequests,
     windows::OpenWindows,
@@ -68,10 +68,7 @@ use crate::{
     log::{
         change::{FoldChange, MergedWindow},
         command::{ControlCommand, SharedBody},
-        refusal::OperatorRefusal,
     },
-    operator_request::{OperatorAction, VerifiedOperatorRequest},
-    proposal::Proposal,
     windows::{
         restraints::PlanningBlockers,
         selection::SeriesSelection,
@@ -82,7 +79,6 @@ use quorate_documents::{
     advice::Advice,
     certified::Certified,
     genesis::{Genesis, GenesisError},
-    head::SHARD_TARGETS,
     plan::Plan,
     policy::Policy,
     root::{Operators, VerifiedRoot},
@@ -548,141 +544,6 @@ impl ReplicatedState {
     #[must_use]
     pub const fn committee(&self) -> &Committee {
         &self.committee
-    }
-
-    /// Verifies a request's signature, and checks that the current rules define it (FOLD-O1).
-    fn verify_request(&self, envelope: &[u8]) -> Result<VerifiedOperatorRequest, OperatorRefusal> {
-        let cluster = self.committee.cluster();
-        let epoch = self.committee.epoch();
-        let rules = self.genesis.rules;
-        let signers = (&self.operators, &self.genesis.governance);
-        let verified =
-            VerifiedOperatorRequest::verify_with_proposers(rules, envelope, signers, cluster, epoch);
-        let verified = verified.map_err(|error| OperatorRefusal::NotVerified(error.to_string()))?;
-        check_supported_by_rules(&verified, rules).map(|()| verified)
-    }
-
-    /// Checks a vote on conduct or a request about a proposal, which depend on more than [`OperatorState`].
-    /// Returns the new or changed proposal, if any. Every other request passes.
-    fn decide_request(
-        &self,
-        request: &VerifiedOperatorRequest,
-        parties: EpochContext<'_>,
-    ) -> Result<Option<Proposal>, OperatorRefusal> {
-        if let OperatorAction::Conduct { motion } = &request.request().request {
-            self.conduct.check_operator_vote(motion, request.operator(), parties).map(|()| None)
-        } else if let OperatorAction::Proposal { action } = &request.request().request {
-            self.decide_proposal_request(request, action)
-                .map_err(|why| OperatorRefusal::Proposal(Box::new(why)))
-        } else {
-            Ok(None)
-        }
-    }
-
-    fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
-        match self.verify_request(envelope) {
-            Ok(request) if self.must_wait(&request) => self.add_waiting_request(&request, changes),
-            Ok(request) => self.execute_request(request, changes),
-            Err(why) => changes.push(FoldChange::OperatorRequestRefused { request: None, why }),
-        }
-    }
-
-    /// Applies or refuses a verified request, and appends the resulting changes.
-    fn execute_request(&mut self, request: VerifiedOperatorRequest, changes: &mut Vec<FoldChange>) {
-        let parties =
-            EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
-
-        let decided = self.decide_request(&request, parties);
-        let now = self.agreed.now();
-        // The operator state consumes the request's counter even if the decision is a refusal.
-        let verdict = decided.as_ref().map(drop).map_err(Clone::clone);
-        match self.operations.apply_request(&request, parties, verdict, now, self.cycle, has_plan) {
-            Ok(effects) => self.complete_request(request, effects, decided.unwrap_or_default(), changes),
-            Err(why) => {
-                let request = Some((request.digest(), request.operator().name.clone()));
-                changes.push(FoldChange::OperatorRequestRefused { request, why });
-            }
-        }
-    }
-
-    /// Applies an accepted request to the rest of the state, and appends the resulting changes. `proposal` is the
-    /// result of [`Self::decide_request`].
-    fn complete_request(
-        &mut self,
-        request: VerifiedOperatorRequest,
-        effects: RequestEffects,
-        proposal: Option<Proposal>,
-        changes: &mut Vec<FoldChange>,
-    ) {
-        let RequestEffects { target_indexes, adopted } = effects;
-        let now = self.agreed.now();
-        let mut updates = Vec::new();
-        let mut changes_keys = false;
-        match &request.request().request {
-            OperatorAction::Conduct { motion } => {
-                let parties = EpochContext {
-                    genesis: &self.genesis,
-                    operators: &self.operators,
-                    committee: &self.committee,
-                };
-                let facts = self.conduct.record_operator_vote(motion, &request, parties, now);
-                updates.extend(facts.into_iter().map(FoldChange::from));
-            }
-            // FOLD-O23: a suspended key's pending vote no longer counts.
-            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid),
-            OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
-            OperatorAction::Approve { .. } => {
-                target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
-            }
-            OperatorAction::Proposal { action } => {
-                self.apply_proposal_request(request.operator().into(), action, proposal, &mut updates);
-            }
-            OperatorAction::BindAgent { .. }
-            | OperatorAction::UnbindAgent { .. }
-            | OperatorAction::ChangeAgents { .. } => {
-                changes_keys = true;
-            }
-            OperatorAction::Stop { .. }
-            | OperatorAction::StopWithDetails { .. }
-            | OperatorAction::Reject { .. }
-            | OperatorAction::Relearn { .. }
-            | OperatorAction::ChangePolicies { .. }
-            | OperatorAction::WithdrawPolicies {} => {}
-        }
-
-        // FOLD-H1, FOLD-O9: each affected shard gets a new head even if no mode has changed, so that the
-        // request's result can name a head that reflects it.
-        let shards: BTreeSet<usize> = target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
-        let mut heads = Vec::new();
-        let head_numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
-        changes.push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: head_numbers });
-        changes.extend(heads);
-        changes.extend(updates);
-        for index in target_indexes {
-            // FOLD-G4, FOLD-G5: a waiting plan that was rejected or stopped can never be applied.
-            if self.operations.target(index).is_some_and(TargetControls::is_approval_denied) {
-                changes.extend(self.targets.abandon_plan(index, now, &self.genesis));
-            }
-        }
-
-        // Heads cover the targets and their agent keys, so a change of either refreshes them.
-        if let Some((wanted, requests)) = adopted {
-            self.change_policies(wanted.genesis, &requests, changes);
-            self.refresh_shard_metadata(changes);
-        } else if changes_keys {
-            self.remove_outdated_lists();
-            self.refresh_shard_metadata(changes);
-        }
-    }
-
-    /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has
-    /// all its approvals (FOLD-G6).
-    fn start_plan_evaluation(&mut self, index: usize) {
-        let may_act = self.operations.target(index).is_some_and(TargetControls::is_plan_released);
-        if may_act && let Some(now) = self.agreed.now() {
-            self.targets.start_evaluation(index, now, &self.genesis, recent_values_lookup(&self.histories));
-        }
     }
 
     #[must_use]
