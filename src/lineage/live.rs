@@ -4,7 +4,6 @@
 //!   its event time. An event that arrives later is processed in the next window.
 //! - **LIVE-2** A race counts in every window that its overlap touches, and in the window in which it is
 //!   detected.
-//! - **LIVE-3** Runs are closed and evicted by event time alone, oldest first.
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open at the time have
 //!   ended or reported again. A missed event may have been such an end, so after [`MAX_INCOMPLETE_DURATION`]
 //!   these runs are dropped, or under rules 3 excluded.
@@ -21,8 +20,12 @@
 //!   parent arrive. dbt sends all STARTs before the first end, so its models would otherwise appear to run
 //!   concurrently.
 //!
+//! `eviction` defines LIVE-3.
+//!
 //! Invariant: trackers that receive the same events within [`PROCESSING_DELAY`], in any order, produce the
 //! same gauges.
+
+mod eviction;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -63,10 +66,6 @@ pub(crate) const MAX_DATASETS: usize = 1_000;
 /// How long a run without new events is still treated as running, and how long an unused data set keeps its
 /// metric series. It exceeds the gap between two daily runs.
 pub(crate) const MAX_IDLE_TIME: Millis = Millis::from_secs(25 * 3_600);
-
-/// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and must then
-/// be compared with all concurrent runs.
-const ENDED_RUN_RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 /// The maximum time for which gauges are marked as incomplete after events were missed.
 pub(crate) const MAX_INCOMPLETE_DURATION: Millis = Millis::from_secs(3_600);
@@ -589,93 +588,6 @@ impl Tracker {
         self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
         names_by_subject.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
-
-    /// Evicts old state (LIVE-3). Returns the number of runs that stay open and the number of open runs
-    /// dropped.
-    fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
-        let now = self.now;
-        self.evict_steps();
-
-        // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
-        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
-        let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
-        let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
-
-        self.evict_links();
-
-        // A SQL statement is needed for as long as the run that it belongs to, so it takes the later of their
-        // times.
-        let activity_times = self.runs.iter().map(|(key, run)| {
-            let own = last_activity(run);
-            let parent = statements::statement_parent(&self.runs, run);
-            (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
-        });
-        let is_needed = self.runs_to_retain(needed_from);
-        let mut open_budget = RetentionBudget::default();
-        let mut ended_budget = RetentionBudget::default();
-        let mut kept = 0;
-        let mut dropped = 0;
-        // Visit the newest runs first, so that the oldest ones exceed the budgets.
-        for (at, key) in activity_times.collect::<BTreeSet<_>>().into_iter().rev() {
-            let run = self.runs.get(&key).expect("each key is removed at most once");
-            let is_recent = now.since(at) < MAX_IDLE_TIME;
-            if !run.is_open(now) {
-                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended_budget.admit(run) {
-                    continue;
-                }
-                self.forgotten_until = self.forgotten_until.max(at);
-            } else if is_recent && open_budget.admit(run) {
-                kept += 1;
-                continue;
-            } else {
-                dropped += 1;
-                if self.runs.uses_rules_3() {
-                    // Races with a run that is dropped while open can no longer be detected.
-                    window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
-                }
-            }
-            self.runs.remove(&key);
-        }
-        (kept, dropped)
-    }
-
-    /// Keeps only the newest steps that are within the delivery delay and fit their budget.
-    fn evict_steps(&mut self) {
-        let now = self.now;
-        let mut budget = RetentionBudget::default();
-        let steps = std::mem::take(&mut self.steps).into_iter().rev();
-        self.steps = steps
-            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && budget.admit(step))
-            .collect();
-    }
-
-    /// Keeps only the newest links that are not idle and fit their budget.
-    fn evict_links(&mut self) {
-        let now = self.now;
-        let mut budget = RetentionBudget::default();
-        let links = &mut self.runs.context_mut().history.links;
-        links.retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && budget.admit(pair));
-    }
-
-    /// Returns the runs that must stay in memory under rules 3 even if they ended before `needed_from`,
-    /// because they may still affect race detection.
-    fn runs_to_retain(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
-        if !self.uses_rules_3() {
-            return BTreeSet::new();
-        }
-        // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
-        let recent = self.runs.all().filter(|run| last_activity(run) >= needed_from);
-        let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.outermost_run(run)).collect();
-        let is_needed = |run: &&LineageRun| {
-            let may_report_end = !run.has_reported_end()
-                && (run.observed_range().is_some() || run.timestamp_problem().is_some());
-            // RACE-6: versions can prove a lost update even between runs that never overlapped.
-            let has_version =
-                run.facts.mentions.iter().any(|mention| mention.write.is_some() && mention.version.is_some());
-            may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))
-        };
-        self.runs.all().filter(is_needed).map(|run| run.name.key).collect()
-    }
 }
 
 /// Adds a `lineage.flaws` gauge for each kind of flaw that all replicas count alike.
@@ -685,11 +597,6 @@ fn add_flaw_gauges(measured: &mut LineageMeasurement) {
         let attributes = vec![("flaw", <&str>::from(flaw).to_owned())];
         measured.gauges.push(Gauge { name: "lineage.flaws", attributes, value: measured.flaws.count(*flaw) });
     }
-}
-
-/// Returns the time of a run's last event or of its presumed end, whichever is later.
-fn last_activity(run: &LineageRun) -> UnixMillis {
-    run.end_time_and_outcome().map_or(run.last_event_at, |(end, _)| end.max(run.last_event_at))
 }
 
 /// The runs that race on one data set, by the gauge that counts them.
