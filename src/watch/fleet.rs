@@ -9,6 +9,7 @@ mod gather;
 mod memory;
 mod polling;
 mod quota;
+mod read_error;
 mod remedies;
 mod screening;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod tests;
 
 pub use entry::Entry;
 pub(crate) use memory::{FleetMemory, MAX_READ_GAP};
+pub(crate) use read_error::ReadError;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,7 +28,7 @@ use quorate_engines::{
     reader::{Definition, EngineType, Listing, Purpose, Reader},
 };
 use quorate_pipelines::Override;
-use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
 /// How often to look whether the scheduler has created overdue runs. It creates about ten a second after a resume or a deploy.
@@ -40,15 +42,15 @@ pub struct Fleet {
     pub(crate) overrides: Vec<Override>,
     pub(crate) entries: BTreeMap<String, Entry>,
     /// The engine's components, or why their state could not be read.
-    pub(crate) components: Result<Vec<Component>, String>,
-    pub(crate) load_errors: Result<Vec<LoadError>, String>,
-    pub(crate) blockers: Result<Vec<Blocker>, String>,
+    pub(crate) components: Result<Vec<Component>, ReadError>,
+    pub(crate) load_errors: Result<Vec<LoadError>, ReadError>,
+    pub(crate) blockers: Result<Vec<Blocker>, ReadError>,
     /// The work that belongs to no pipeline. It is empty until it has been counted.
-    pub(crate) unscheduled: Result<Vec<Unscheduled>, String>,
+    pub(crate) unscheduled: Result<Vec<Unscheduled>, ReadError>,
     /// The names of scheduled pipelines that the engine has recently stopped loading without an error.
     pub(crate) vanished: Vec<String>,
     /// Why the latest poll could not read the runs that have changed.
-    pub(crate) changes_error: Option<String>,
+    pub(crate) changes_error: Option<ReadError>,
     pub(crate) memory: FleetMemory,
     /// When the latest list of pipelines was requested.
     pub(crate) listed_at: UnixMillis,
@@ -144,7 +146,8 @@ impl Fleet {
 
     /// Asks the engine how much work belongs to no pipeline.
     pub async fn count_unscheduled(&mut self) {
-        let counts = self.reader.count_unscheduled(self.listed_at).await.map_err(|error| error_chain(&error));
+        let counts =
+            self.reader.count_unscheduled(self.listed_at).await.map_err(|error| ReadError::new(&error));
         self.unscheduled = counts.map(|counts| counts.into_iter().filter(|work| work.count > 0).collect());
     }
 
@@ -177,9 +180,9 @@ impl Fleet {
         };
         let Listing { mut pipelines, vanished, load_errors, blockers } = self.reader.list(started).await?;
         self.vanished = vanished;
-        self.components = components.map_err(|error| error_chain(&error));
-        self.load_errors = load_errors.map_err(|error| error_chain(&error));
-        self.blockers = blockers.map_err(|error| error_chain(&error));
+        self.components = components.map_err(|error| ReadError::new(&error));
+        self.load_errors = load_errors.map_err(|error| ReadError::new(&error));
+        self.blockers = blockers.map_err(|error| ReadError::new(&error));
         // An engine can stop listing pipelines whose code does not load, but they must still be judged.
         pipelines
             .extend(self.load_errors.iter().flatten().flat_map(|error| self.memory.list_hidden_by(error)));

@@ -2,7 +2,7 @@
 //!
 //! It sends no request. Invariant: without a verdict, the pipeline is unknown.
 
-use super::causes::Symptom;
+use super::{causes::Symptom, read_error::ReadError};
 use quorate_engines::{
     facts::Cause,
     reader::{Definition, History, Retention},
@@ -28,7 +28,7 @@ pub struct Entry {
     /// When the history was last requested, or else when the pipeline was first listed.
     pub(crate) read_at: UnixMillis,
     /// The cause of the problem, or why it could not be read.
-    pub(crate) cause: Result<Option<Cause>, String>,
+    pub(crate) cause: Result<Option<Cause>, ReadError>,
     /// The problem for which the cause was last requested, and when.
     pub(super) cause_read: Option<(Symptom, UnixMillis)>,
     /// The newest successes that were seen earlier. Each counts once the engine has deleted it and all successes before it.
@@ -56,7 +56,7 @@ pub(crate) enum Knowledge {
     Unread,
     /// `since` is the time of the first failed read in a row.
     Unreadable {
-        error: String,
+        error: ReadError,
         since: UnixMillis,
     },
     /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
@@ -304,7 +304,7 @@ impl Entry {
         (urgency, self.read_at)
     }
 
-    pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
+    pub(super) fn mark_unreadable(&mut self, error: ReadError, now: UnixMillis) {
         self.knowledge = Knowledge::Unreadable { error, since: self.unreadable_since().unwrap_or(now) };
         self.read_at = now;
     }

@@ -5,21 +5,21 @@
 use futures_util::{StreamExt as _, stream};
 use std::cell::RefCell;
 
+use super::read_error::ReadError;
 use quorate_engines::RequestError;
-use quorate_runtime::causes::error_chain;
 
 /// The number of requests in flight. Airflow's API server has 15 database connections, and also serves running tasks.
 const CONCURRENCY: usize = 4;
 /// The number of reads in a row that get no answer, after which the others are not tried. Each may take a minute.
 const MAX_UNANSWERED_READS: usize = 2 * CONCURRENCY;
 
-/// Runs a few reads at a time, and returns their results in order, with errors as text. `on_done` receives
+/// Runs a few reads at a time, and returns their results in order. `on_done` receives
 /// the number of finished reads.
 pub(super) async fn gather<T>(
     reads: impl Iterator<Item = impl Future<Output = Result<T, RequestError>>>,
     on_done: impl Fn(usize),
-) -> Vec<Result<T, String>> {
-    let unanswered_in_a_row: RefCell<Vec<String>> = RefCell::default();
+) -> Vec<Result<T, ReadError>> {
+    let unanswered_in_a_row: RefCell<Vec<ReadError>> = RefCell::default();
     let attempt = async |(index, read)| {
         // The engine has stopped answering, so fail with the same error instead of waiting for another
         // timeout.
@@ -28,10 +28,12 @@ pub(super) async fn gather<T>(
         }
         let result: Result<T, RequestError> = IntoFuture::into_future(read).await;
         match &result {
-            Err(error) if error.is_unanswered() => unanswered_in_a_row.borrow_mut().push(error_chain(error)),
+            Err(error) if error.is_unanswered() => {
+                unanswered_in_a_row.borrow_mut().push(ReadError::new(error));
+            }
             Ok(_) | Err(_) => unanswered_in_a_row.borrow_mut().clear(),
         }
-        (index, result.map_err(|error| error_chain(&error)))
+        (index, result.map_err(|error| ReadError::new(&error)))
     };
     let mut running = stream::iter(reads.enumerate().map(attempt)).buffer_unordered(CONCURRENCY);
     let mut results = Vec::new();

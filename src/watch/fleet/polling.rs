@@ -5,13 +5,13 @@
 
 use std::num::NonZeroU16;
 
-use super::{Entry, Fleet, entry::Knowledge};
+use super::{Entry, Fleet, entry::Knowledge, read_error::ReadError};
 use quorate_engines::{
     RequestError,
     reader::{Changes, Known},
 };
 use quorate_pipelines::Run;
-use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
 /// How far each list of changes reaches back before the last one. A change gets its time before it is committed.
@@ -36,7 +36,7 @@ impl Fleet {
             .await
             .inspect_err(|_| self.memory.record_outage(previous, wall_clock()))?;
         self.changes_error =
-            self.read_changes(self.changes_read_until).await.err().map(|error| error_chain(&error));
+            self.read_changes(self.changes_read_until).await.err().map(|error| ReadError::new(&error));
         // After a failure, the next poll reads the changes from the same time again.
         if self.changes_error.is_none() {
             self.changes_read_until = engine_time;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, fmt::Write as _, fs, sync::Arc, time::Dura
 
 use serde_json::{Value, json};
 
-use super::{Entry, Fleet, FleetMemory};
+use super::{Entry, Fleet, FleetMemory, ReadError};
 use crate::{EngineName, incidents::Incidents, report::EngineMessages};
 use quorate_engines::{
     Endpoint, Login,
@@ -238,7 +238,11 @@ fn sample_incidents() -> Vec<Vec<Incident>> {
         last_heartbeat,
     };
     fleet.components = Ok(vec![scheduler]);
-    fleet.entries.get_mut("orders").unwrap().mark_unreadable("it returned 500".to_owned(), at(NOW));
+    fleet
+        .entries
+        .get_mut("orders")
+        .unwrap()
+        .mark_unreadable(ReadError { message: "it returned 500".to_owned() }, at(NOW));
     let mut observations = messages.observations(&fleet).into_iter();
     let others = [
         messages.about_scheduler(&fleet),

@@ -6,7 +6,7 @@ use super::{list_other_load_errors, words};
 use crate::{
     Entry, Fleet,
     config::EngineName,
-    fleet::{MAX_READ_GAP, entry::Knowledge},
+    fleet::{MAX_READ_GAP, ReadError, entry::Knowledge},
     incidents::{Finding, MIN_ABSENCE, Observation},
     unmatched::to_subject,
 };
@@ -194,7 +194,7 @@ impl EngineMessages<'_> {
             message.next = format!(
                 "Look at its runs in {product}. Then check the error, and that quorate's login may read this {noun}."
             );
-            message.errors.push(error.clone());
+            message.errors.push(error.to_string());
             return message;
         }
         message.since = entry.problem_start().unwrap_or(self.now);
@@ -332,17 +332,17 @@ impl EngineMessages<'_> {
         pools_error: Option<&String>,
     ) -> Option<Message> {
         let triggerer_error = (fleet.components.is_ok() && !fleet.knows_components())
-            .then(|| "the query for deferred tasks failed".to_owned());
+            .then_some("the query for deferred tasks failed");
         let queries = [
-            ("whether its triggerer is needed", triggerer_error.as_ref()),
-            ("the state of its scheduler", fleet.components.as_ref().err()),
-            ("its import errors", fleet.load_errors.as_ref().err()),
-            ("its dead runs and failing sensors", fleet.blockers.as_ref().err()),
-            ("its newest runs", fleet.changes_error.as_ref()),
-            ("its pools", pools_error),
+            ("whether its triggerer is needed", triggerer_error),
+            ("the state of its scheduler", fleet.components.as_ref().err().map(ReadError::message)),
+            ("its import errors", fleet.load_errors.as_ref().err().map(ReadError::message)),
+            ("its dead runs and failing sensors", fleet.blockers.as_ref().err().map(ReadError::message)),
+            ("its newest runs", fleet.changes_error.as_ref().map(ReadError::message)),
+            ("its pools", pools_error.map(String::as_str)),
         ];
         let (unreadable_parts, errors): (Vec<_>, Vec<_>) =
-            queries.into_iter().filter_map(|(what, error)| Some((what, error?.clone()))).unzip();
+            queries.into_iter().filter_map(|(what, error)| Some((what, error?.to_owned()))).unzip();
         let seen = if fleet.entries.is_empty() {
             format!("{}.", words::describe_empty_engine(self.name.engine))
         } else if unreadable_parts.is_empty() {
