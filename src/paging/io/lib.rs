@@ -12,7 +12,7 @@ mod state_file;
 mod wire;
 mod words;
 
-pub use links::PageLinks;
+pub use links::{PageLinkError, PageLinks};
 pub use pager::{Assessment, MAX_SILENCE, Pager, SilenceError, TestResult};
 pub use settings::{DestinationText, PagerSettings, PagerText, RouteText};
 pub use state_file::{STATE_FILE, StateFile};

@@ -16,17 +16,24 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 #[serde(try_from = "Vec<(String, String)>")]
 pub struct PageLinks(Vec<(String, String)>);
 
+/// The reason why a link was rejected. `name` is the name that the link is configured for.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PageLinkError {
+    #[error("the link of {name:?} has a login, which every page would show")]
+    HasLogin { name: String },
+    #[error("the link of {name:?} is not an http:// or https:// URL")]
+    NotHttp { name: String },
+}
+
 impl TryFrom<Vec<(String, String)>> for PageLinks {
-    type Error = String;
+    type Error = PageLinkError;
 
     fn try_from(pairs: Vec<(String, String)>) -> Result<Self, Self::Error> {
         for (name, url) in &pairs {
             match Address::parse(&url.replace(PLACEHOLDER, "name")) {
                 Some(Address { authorization: None, .. }) => {}
-                Some(_) => {
-                    return Err(format!("the link of {name:?} has a login, which every page would show"));
-                }
-                None => return Err(format!("the link of {name:?} is not an http:// or https:// URL")),
+                Some(_) => return Err(PageLinkError::HasLogin { name: name.clone() }),
+                None => return Err(PageLinkError::NotHttp { name: name.clone() }),
             }
         }
         Ok(Self(pairs))
