@@ -102,31 +102,7 @@ impl RelayEndpoint {
                                       headers: HeaderMap,
                                       extensions: Extensions,
                                       body: Body| {
-                let client = direct_client(&extensions);
-                // Dropping the guard records a loss. That also covers a request that is cancelled.
-                let loss_guard =
-                    LossGuard::new(|| endpoint.record_lost_request(protocol, &client, &extensions));
-                let mut answer = endpoint.ingest(protocol, &headers, &extensions, &client, body).await;
-                if let RelayResponse::Refused(_, status, why) = &answer
-                    && endpoint.counters.refusal_logged.is_due(wall_clock())
-                {
-                    tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
-                }
-                match &mut answer {
-                    // The body is queued, or `ingest` has already recorded its loss.
-                    RelayResponse::Taken(..) | RelayResponse::Events(..) | RelayResponse::Unwritable(..) => {
-                        loss_guard.disarm();
-                    }
-                    // A refused lineage request can hide hazards, so the response includes a warning.
-                    RelayResponse::Refused(_, _, why)
-                        if lineage::may_hold_events(protocol, extensions.get()) =>
-                    {
-                        lineage::append_data_loss_warning(why);
-                        drop(loss_guard);
-                    }
-                    RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(loss_guard),
-                }
-                endpoint.count_and_respond(answer)
+                endpoint.handle_request(protocol, &headers, &extensions, body).await
             };
             for path in protocol.paths() {
                 routes = routes.route(path, post(handler));
@@ -153,7 +129,41 @@ impl RelayEndpoint {
         }
     }
 
-    /// Reads, decodes and authorizes a request body, and then makes it durable in the queue.
+    /// Ingests a request and returns the HTTP response. If the body does not reach the queue, its data is
+    /// recorded as lost.
+    async fn handle_request(
+        &self,
+        protocol: IngestProtocol,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+        body: Body,
+    ) -> Response {
+        let client = direct_client(extensions);
+        // Dropping the guard records a loss. That also covers a request that is cancelled.
+        let loss_guard = LossGuard::new(|| self.record_lost_request(protocol, &client, extensions));
+        let mut answer = self.ingest(protocol, headers, extensions, &client, body).await;
+        if let RelayResponse::Refused(_, status, why) = &answer
+            && self.counters.refusal_logged.is_due(wall_clock())
+        {
+            tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
+        }
+        match &mut answer {
+            // The body is queued, or `ingest` has already recorded its loss.
+            RelayResponse::Taken(..) | RelayResponse::Events(..) | RelayResponse::Unwritable(..) => {
+                loss_guard.disarm();
+            }
+            // A refused lineage request can hide hazards, so the response includes a warning.
+            RelayResponse::Refused(_, _, why) if lineage::may_hold_events(protocol, extensions.get()) => {
+                lineage::append_data_loss_warning(why);
+                drop(loss_guard);
+            }
+            RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(loss_guard),
+        }
+        self.count_and_respond(answer)
+    }
+
+    /// Reads, decodes and authorizes a request body, and then makes it durable in the queue. Returns the
+    /// outcome to send to the client. A tenant is the group of clients whose tokens permit the same sources.
     async fn ingest(
         &self,
         protocol: IngestProtocol,
@@ -216,7 +226,8 @@ impl RelayEndpoint {
             over_quota: self.delivery.sources_over_quota(&batch),
             ..IngestOutcome::from_decoded_batch(&batch)
         };
-        let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::from_decoded_batch(&batch));
+        let lineage_outcome =
+            (form == BodyFormat::Lineage).then(|| EventsOutcome::from_decoded_batch(&batch));
         // Free the decoded form before waiting for the disk. Only the original bytes are queued.
         drop(batch);
         let committed = self.writer.commit(request, permit).await;
@@ -226,7 +237,7 @@ impl RelayEndpoint {
         }
         match committed {
             // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
-            Ok(()) => match events {
+            Ok(()) => match lineage_outcome {
                 Some(outcome) => {
                     RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&sender))
                 }
@@ -260,10 +271,12 @@ impl RelayEndpoint {
             });
         } else if protocol != IngestProtocol::Lineage {
             // The body may be unreadable, so use the client's earlier sources and those of its token.
-            let sent = self.origins.with_locked_origins(|origins| origins.sources_of_client(client));
-            let permitted = extensions.get().map(|AllowedSources(sources)| &**sources);
-            self.delivery
-                .with_sources(|relayed| relayed.record_loss_for_sources(&sent, permitted, wall_clock()));
+            let earlier_sources =
+                self.origins.with_locked_origins(|origins| origins.sources_of_client(client));
+            let token_sources = extensions.get::<AllowedSources>().map(|AllowedSources(sources)| &**sources);
+            self.delivery.with_sources(|relayed| {
+                relayed.record_loss_for_sources(&earlier_sources, token_sources, wall_clock());
+            });
         }
     }
 

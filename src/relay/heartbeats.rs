@@ -91,7 +91,31 @@ pub(crate) struct HeartbeatTaskInputs {
     pub(crate) shutdown: watch::Receiver<bool>,
 }
 
-/// Sends heartbeats to one replica until the relay stops.
+/// Posts a heartbeat. Returns the time to wait before the next one, and the sources that the replica reports
+/// as over their quota.
+async fn post_heartbeat(
+    client: &HttpClient,
+    address: &str,
+    body: Vec<u8>,
+) -> (Duration, QuotaLossesBySource) {
+    // A failure is not logged here, because the sender task reports a replica that is down.
+    let Ok(answer) = client.post(address, "application/json", body, HEARTBEAT_LIMITS).await else {
+        return (DEFAULT_INTERVAL, QuotaLossesBySource::new());
+    };
+    // An older replica has no heartbeat endpoint.
+    if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) {
+        return (UNSUPPORTED_INTERVAL, QuotaLossesBySource::new());
+    }
+    let Ok(HeartbeatAnswer { again_in_ms, over_quota }) = serde_json::from_slice(&answer.body) else {
+        return (DEFAULT_INTERVAL, QuotaLossesBySource::new());
+    };
+    // A faulty replica must not keep the relay busy, or suspend the heartbeats.
+    let interval = Duration::from_millis(again_in_ms).clamp(MIN_INTERVAL, DEFAULT_INTERVAL);
+    (interval, over_quota)
+}
+
+/// Sends heartbeats to one replica until the relay stops. A heartbeat confirms the time up to which the
+/// replica has received everything that clients sent to the relay.
 pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
     let HeartbeatTaskInputs { relay, replica_index, address, writer, client, delivery, mut shutdown } =
         inputs;
@@ -121,25 +145,7 @@ pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
             delivery.with_sources(|sources| tracker.build_heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
 
-        let mut exceeded_quotas = QuotaLossesBySource::new();
-        let interval = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
-            // An older replica has no heartbeat endpoint.
-            Ok(answer)
-                if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>
-            {
-                UNSUPPORTED_INTERVAL
-            }
-            // The sender task reports a replica that is down or rejects requests.
-            Ok(answer) => match serde_json::from_slice(&answer.body) {
-                Ok(HeartbeatAnswer { again_in_ms, over_quota }) => {
-                    exceeded_quotas = over_quota;
-                    // A faulty replica must not keep the relay busy, or suspend the heartbeats.
-                    Duration::from_millis(again_in_ms).clamp(MIN_INTERVAL, DEFAULT_INTERVAL)
-                }
-                Err(_) => DEFAULT_INTERVAL,
-            },
-            Err(_) => DEFAULT_INTERVAL,
-        };
+        let (interval, exceeded_quotas) = post_heartbeat(&client, &address, body).await;
         delivery.lock().over_quota.insert(replica_index, exceeded_quotas);
         tokio::select! {
             () = tokio::time::sleep(interval) => {}

@@ -282,7 +282,9 @@ impl TopicReader {
     ) -> Result<(), TopicReadError> {
         let partitions = self.topic.partitions(consumer)?;
         let since = wall_clock().minus(self.topic.settings.rewind).as_millis().cast_signed();
-        // Start at the first record after the rewind time, or at the end of a partition that has none.
+        // `next` is the offset of the next record to read in each partition. It starts at the first record
+        // after the rewind time, or at the end of a partition that has none. This offset lookup takes a
+        // timestamp in milliseconds in place of an offset.
         let mut next = self.topic.offsets(consumer, &partitions, Offset::End)?;
         next.extend(self.topic.offsets(consumer, &partitions, Offset::Offset(since))?);
         consumer.assign(
@@ -350,6 +352,7 @@ impl TopicReader {
             if round.elapsed() >= END_OFFSETS_INTERVAL {
                 // Unlike record offsets, consumer positions also advance past transaction markers.
                 next.extend(known_offsets(&consumer.position()?)?);
+                // A partition without a position compares as `None`, which is before every end.
                 if ends.iter().all(|(partition, end)| next.get(partition) >= Some(end)) {
                     break;
                 }
@@ -372,6 +375,7 @@ impl TopicReader {
         if written.is_some_and(|at| wall_clock().since(at) > self.max_age) {
             return self.skip(&format!("{location}: the record is older than --max-age"));
         }
+        // Wait until there is capacity for one more task.
         self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
         let endpoint = self.endpoint.clone();
         let shutdown = self.shutdown.clone();

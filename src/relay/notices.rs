@@ -41,18 +41,24 @@ impl UnreportedLosses {
         if !has_rejected_timestamps {
             return;
         }
-        let texts = ["why", "lost"].into_iter().filter_map(|field| response[field].as_str());
-        let message: String = Vec::from_iter(texts).join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
+        // In the response, `why` explains the rejection and `lost` describes the lost data.
+        let texts: Vec<&str> =
+            ["why", "lost"].into_iter().filter_map(|field| response[field].as_str()).collect();
+        let message: String = texts.join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
         self.update(client, |notice| {
-            // Several replicas usually reject the same request, which is reported only once.
-            let is_new = notice.reported.insert(sequence);
-            if is_new && notice.messages.len() < MAX_MESSAGES {
-                notice.messages.push(format!("a replica rejected events of an earlier request: {message}"));
-            } else if is_new && notice.messages.len() == MAX_MESSAGES {
-                let summary =
-                    "a replica also rejected events of further earlier requests, which are not listed here";
-                notice.messages.push(summary.to_owned());
-            }
+        // Several replicas usually reject the same request, which is reported only once.
+        let is_new = notice.reported.insert(sequence);
+        if is_new {
+        match notice.messages.len() {
+        ..MAX_MESSAGES => notice.messages.push(format!("a replica rejected events of an earlier request: {message}")),
+        // The list is full, so one last message covers all further requests.
+        MAX_MESSAGES => {
+        let summary = "a replica also rejected events of further earlier requests, which are not listed here";
+        notice.messages.push(summary.to_owned());
+        }
+        _ => {}
+        }
+        }
             // Forget the oldest request, to bound memory.
             if notice.reported.len() > MAX_REPORTED_REQUESTS {
                 notice.reported.pop_first();

@@ -110,7 +110,8 @@ impl Relay {
         Self::start_with_queue(queue, recovery, config, client)
     }
 
-    /// Starts a relay like [`Self::start`], on a queue that is already open.
+    /// Starts a relay on a queue that is already open: the queue's writer thread, a sender task and a
+    /// heartbeat task for each replica, and periodic maintenance.
     pub(crate) fn start_with_queue<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
         recovery: QueueRecovery,
@@ -149,6 +150,7 @@ impl Relay {
                 shutdown: shutdown_signal.clone(),
             }));
         }
+        // The origins record which client sent which sources, and are kept across restarts.
         let origins = SharedOrigins::load(&config.folder);
         let saving = origins.clone().save_on_change(config.folder.clone());
         let maintenance = request_maintenance_periodically(writer.clone());
@@ -235,11 +237,11 @@ impl Relay {
         self.background_task.abort();
         // The background task holds a handle to the writer until it has exited.
         let _ = self.background_task.await;
-        let RelayStatusSource { config, endpoint, writer, senders, topic } = self.status_source;
         // The ingest routes hold writer handles while a connection is open, so stop the writer explicitly.
-        writer.stop().await;
+        let status_source = self.status_source;
+        status_source.writer.stop().await;
         self.thread.join().await;
-        RelayStatusSource { config, endpoint, writer, senders, topic }.status()
+        status_source.status()
     }
 }
 
@@ -295,6 +297,7 @@ impl RelayStatusSource {
         let now = wall_clock();
         let queue = self.writer.status();
         let mut replicas = Vec::new();
+        // All three lists have one entry for each replica, in the same order.
         for ((replica, sender), backlog) in self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes)
         {
             replicas.push(sender.status(replica, backlog, now));

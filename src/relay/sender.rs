@@ -188,6 +188,7 @@ impl ReplicaSender {
     /// Forwards bodies until the relay stops. `durable` changes whenever the queue has new bodies.
     async fn run(mut self, mut durable: watch::Receiver<u64>, mut shutdown: watch::Receiver<bool>) {
         let mut check_interval = tokio::time::interval(CHECK_INTERVAL);
+        // Whether the queue may hold bodies that this sender has not taken yet.
         let mut may_have_more = true;
         loop {
             self.drop_expired_bodies().await;
@@ -196,9 +197,7 @@ impl ReplicaSender {
                 durable.mark_unchanged();
                 may_have_more = true;
             }
-            let is_probe_due = self.backoffs.values().any(ClientBackoff::is_probe_due);
-            // `next_read` is in the future only after a failed read.
-            if (may_have_more || is_probe_due) && self.has_capacity() && Instant::now() >= self.next_read {
+            if self.should_refill(may_have_more) {
                 match self.refill_buffer().await {
                     Ok(has_taken) => may_have_more = has_taken,
                     Err(QueueWriterError::Ended) => return,
@@ -218,6 +217,7 @@ impl ReplicaSender {
             }
             // With no send in flight, only a timer can wake the loop at the end of the backoff.
             let is_backing_off = self.is_down() && self.sends.is_empty() && !self.buffered.is_empty();
+            // A throttled client sends a single body, its probe, when its own backoff ends.
             let next_probe = self.next_probe_time();
             // A closed channel means that the writer or the relay is gone.
             tokio::select! {
@@ -235,6 +235,13 @@ impl ReplicaSender {
         self.parts.breaker.is_down()
     }
 
+    /// Returns whether to take more bodies from the queue now.
+    fn should_refill(&self, may_have_more: bool) -> bool {
+        let is_probe_due = self.backoffs.values().any(ClientBackoff::is_probe_due);
+        // `next_read` is in the future only after a failed read.
+        (may_have_more || is_probe_due) && self.has_capacity() && Instant::now() >= self.next_read
+    }
+
     fn has_capacity(&self) -> bool {
         self.buffered.len() < MAX_BUFFERED_BODIES / 2
     }
@@ -249,14 +256,14 @@ impl ReplicaSender {
         Some(earliest.max(self.next_read))
     }
 
-    /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
-    /// client in backoff.
+    /// Takes more bodies from the queue, and returns whether there were any. A client in backoff gets no body
+    /// until its delay has passed. It then gets one, the probe, which tests whether the replica has capacity.
     async fn refill_buffer(&mut self) -> Result<bool, QueueWriterError> {
-        let quotas: BTreeMap<QueueClient, usize> = self
-            .backoffs
-            .iter()
-            .map(|(client, backoff)| (client.clone(), usize::from(backoff.is_probe_due())))
-            .collect();
+        let mut quotas = BTreeMap::new();
+        for (client, backoff) in &self.backoffs {
+            let max_bodies = usize::from(backoff.is_probe_due());
+            quotas.insert(client.clone(), max_bodies);
+        }
         let wanted =
             DequeueLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: quotas.clone() };
         let taken = self.parts.writer.dequeue(self.parts.replica_index, wanted).await?;
@@ -356,6 +363,7 @@ impl ReplicaSender {
                 self.record_failure(why);
                 let client = &body.kept.speaker;
                 let buffered = self.remove_buffered(|other| other.kept.speaker == *client);
+                // This body and the client's other buffered bodies go back to the queue.
                 let sequences = buffered.iter().chain([&body]).map(|body| body.sequence).collect();
                 self.parts.writer.requeue(self.parts.replica_index, sequences).await;
                 // There is now capacity for other clients' bodies.
@@ -428,10 +436,12 @@ impl ReplicaSender {
         let client = body.kept.speaker.clone();
         self.last_success_by_client.remove(&client);
         let was_in_backoff = self.backoffs.contains_key(&client);
-        let new = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };
-        let backoff = self.backoffs.entry(client).or_insert(new);
-        // Only a failed probe extends a backoff. Other requests were sent before it started.
-        if !was_in_backoff || backoff.probe == Some(body.sequence) {
+        let first_backoff = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };
+        let backoff = self.backoffs.entry(client).or_insert(first_backoff);
+        // During a backoff, the client sends one body at a time, the probe. Only its failure extends the
+        // backoff, because other requests were sent before the backoff started.
+        let is_probe = backoff.probe == Some(body.sequence);
+        if !was_in_backoff || is_probe {
             backoff.failures = backoff.failures.saturating_add(1);
             let retry_after = Millis::new(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX));
             // Without randomness, the backoff only loses its jitter.
@@ -482,34 +492,31 @@ async fn send_body(
     headers: HeaderMap,
     request: &QueuedRequest,
 ) -> SendResult {
-    let retry = |why: String, asked| SendResult::Retry { why, asked };
     let body = Bytes::copy_from_slice(&request.body);
     let address = url_for_protocol(address, request.protocol);
-    match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
-        Ok(HttpResponse { status, body, .. }) if status.is_success() => {
-            SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
-        }
-        // The relay has decoded this body, so the 400 is about a single invalid event. Counting the body as
-        // lost would mark the replica's whole lineage as incomplete.
-        Ok(HttpResponse { status: status @ StatusCode::BAD_REQUEST, .. })
-            if request.protocol == IngestProtocol::Lineage =>
-        {
-            SendResult::Settled(DeliveryOutcome::Sent, status, Vec::new())
-        }
-        Ok(HttpResponse { status, retry_after: Some(asked), .. }) if is_backpressure(status) => {
-            SendResult::Throttled { why: format!("it answered {status}"), asked }
-        }
+    let HttpResponse { status, body, retry_after } =
+        match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
+            Ok(response) => response,
+            Err(error) => return SendResult::Retry { why: error_chain(&error), asked: None },
+        };
+    if status.is_success() {
+        return SendResult::Settled(DeliveryOutcome::Sent, status, body.into());
+    }
+    let is_lineage = request.protocol == IngestProtocol::Lineage;
+    // The relay has decoded this body, so the 400 is about a single invalid event. Counting the body as lost
+    // would mark the replica's whole lineage as incomplete.
+    if is_lineage && status == StatusCode::BAD_REQUEST {
+        return SendResult::Settled(DeliveryOutcome::Sent, status, Vec::new());
+    }
+    let why = format!("it answered {status}");
+    match retry_after {
+        Some(asked) if is_backpressure(status) => SendResult::Throttled { why, asked },
         // Responses on the lineage path never include `Retry-After`.
-        Ok(HttpResponse { status: status @ StatusCode::TOO_MANY_REQUESTS, .. })
-            if request.protocol == IngestProtocol::Lineage =>
-        {
-            SendResult::Throttled { why: format!("it answered {status}"), asked: Duration::ZERO }
+        _ if is_lineage && status == StatusCode::TOO_MANY_REQUESTS => {
+            SendResult::Throttled { why, asked: Duration::ZERO }
         }
-        Ok(HttpResponse { status, retry_after, .. }) if is_retryable(status) => {
-            retry(format!("it answered {status}"), retry_after)
-        }
-        Ok(HttpResponse { status, .. }) => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
-        Err(error) => retry(error_chain(&error), None),
+        _ if is_retryable(status) => SendResult::Retry { why, asked: retry_after },
+        _ => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
     }
 }
 

@@ -159,7 +159,8 @@ impl QueueWriter {
         })
     }
 
-    /// Makes a body durable like [`Self::commit`], but without a timeout.
+    /// Passes a body to the writer thread, and waits until it is durable. Fails at once if the writer's inbox
+    /// is full.
     pub(crate) async fn commit_without_timeout(
         &self,
         body: QueuedRequest,
@@ -340,6 +341,10 @@ impl<D: Disk> WriterLoop<D> {
             );
         }
         let durable = self.queue.newest_durable_sequence();
-        self.durable.send_if_modified(|published| std::mem::replace(published, durable) != durable);
+        self.durable.send_if_modified(|published| {
+            let has_changed = *published != durable;
+            *published = durable;
+            has_changed
+        });
     }
 }

@@ -51,6 +51,34 @@ impl ClientBacklog {
     fn is_empty(&self) -> bool {
         self.bodies == 0 && self.requeued.is_empty()
     }
+
+    /// Returns the sequence number of the body to send next, or `None` if the backlog is empty. Requeued
+    /// bodies come first. The most recently requeued one may have caused the failure, so it and those before
+    /// it come last.
+    fn next_sequence(&self) -> Option<u64> {
+        if let Some(later_requeued) = self.requeued.range(self.last_requeued + 1..).next() {
+            return Some(*later_requeued);
+        }
+        if self.bodies > 0 {
+            return Some(self.from);
+        }
+        self.requeued.first().copied()
+    }
+
+    /// Removes the body that [`Self::next_sequence`] returned, whose size is `bytes`.
+    fn remove_next(&mut self, segments: &VecDeque<Segment>, client: &QueueClient, sequence: u64, bytes: u64) {
+        // Sequence numbers start at 1, so 0 lets every requeued body go first again.
+        self.last_requeued = 0;
+        let was_requeued = self.requeued.remove(&sequence);
+        if was_requeued {
+            return; // It left the counts when it was first handed to the sender.
+        }
+        self.bodies -= 1;
+        self.bytes = self.bytes.saturating_sub(bytes);
+        let next_pending =
+            if self.bodies > 0 { find_first_sequence(segments, client, sequence + 1) } else { None };
+        self.from = next_pending.unwrap_or(sequence + 1);
+    }
 }
 
 /// The bodies that were handed to a sender and have no final delivery outcome yet, by sequence number. A
@@ -106,12 +134,13 @@ impl ReplicaBacklog {
         let mut replica = Self { name, ..Self::default() };
         for segment in segments {
             for client in segment.parts.keys() {
-                let from = first_needed(client);
-                let (bodies, bytes) = segment.count_and_bytes_from(client, from);
+                let needed_from = first_needed(client);
+                let (bodies, bytes) = segment.count_and_bytes_from(client, needed_from);
                 let backlog = replica.backlogs.entry(client.clone()).or_insert_with(|| {
-                    // The body at `from` may belong to another client, so find this client's next one.
-                    let first = find_first_sequence(segments, client, from);
-                    ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
+                    // All clients share one numbering, so the body at `needed_from` may be another client's.
+                    let first_pending =
+                        find_first_sequence(segments, client, needed_from).unwrap_or(needed_from);
+                    ClientBacklog { from: first_pending, ..ClientBacklog::default() }
                 });
                 backlog.bodies += bodies;
                 backlog.bytes += bytes;
@@ -136,53 +165,44 @@ impl ReplicaBacklog {
         &self,
         allowed: impl Fn(&QueueClient) -> bool,
     ) -> Option<(QueueClient, u64)> {
-        let after = self.backlogs.range((Bound::Excluded(&self.last_served), Bound::Unbounded));
-        let mut round_robin = after.chain(self.backlogs.range(..=&self.last_served));
+        // Start after the client that was served last, and wrap around.
+        let after_last_served = self.backlogs.range((Bound::Excluded(&self.last_served), Bound::Unbounded));
+        let up_to_last_served = self.backlogs.range(..=&self.last_served);
+        let mut round_robin = after_last_served.chain(up_to_last_served);
         let (client, backlog) =
             round_robin.find(|(client, backlog)| !backlog.is_empty() && allowed(client))?;
-        let ClientBacklog { requeued, last_requeued, .. } = backlog;
-        // The last requeued body may have caused the failure, so later requeued bodies and new bodies are
-        // tried before it.
-        let sequence = match requeued.range(last_requeued + 1..).next() {
-            Some(later) => *later,
-            None if backlog.bodies > 0 => backlog.from,
-            None => *requeued.first()?,
-        };
-        Some((client.clone(), sequence))
+        Some((client.clone(), backlog.next_sequence()?))
     }
 
-    /// Removes a client's next body from its backlog. With `arrived_at`, a sender has taken the body, and it
-    /// is tracked until its delivery outcome is known. Without it, the body counts as lost.
-    pub(super) fn advance(
+    /// Moves a client's next body from its backlog to the bodies in flight, because the sender has taken it.
+    pub(super) fn mark_in_flight(
         &mut self,
         segments: &VecDeque<Segment>,
         client: &QueueClient,
         sequence: u64,
         bytes: u64,
-        arrived_at: Option<UnixMillis>,
+        arrived_at: UnixMillis,
     ) {
         let Some(backlog) = self.backlogs.get_mut(client) else { return };
-        backlog.last_requeued = 0; // Sequence numbers start at 1, so every requeued body is eligible again.
-        let was_requeued = backlog.requeued.remove(&sequence);
-        // A requeued body has already left the counts below.
-        if !was_requeued {
-            backlog.bodies -= 1;
-            backlog.bytes = backlog.bytes.saturating_sub(bytes);
-            let next =
-                if backlog.bodies > 0 { find_first_sequence(segments, client, sequence + 1) } else { None };
-            backlog.from = next.unwrap_or(sequence + 1);
-        }
-        match arrived_at {
-            Some(at) => {
-                self.in_flight
-                    .insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
-                self.last_served = client.clone();
-            }
-            None => {
-                backlog.lost += 1;
-                self.in_flight.remove(sequence);
-            }
-        }
+        backlog.remove_next(segments, client, sequence, bytes);
+        let body = InFlightBody { client: client.clone(), bytes, at: arrived_at, rewritten: None };
+        self.in_flight.insert(sequence, body);
+        self.last_served = client.clone();
+    }
+
+    /// Removes a client's next body from its backlog, and counts it as lost.
+    pub(super) fn mark_lost(
+        &mut self,
+        segments: &VecDeque<Segment>,
+        client: &QueueClient,
+        sequence: u64,
+        bytes: u64,
+    ) {
+        let Some(backlog) = self.backlogs.get_mut(client) else { return };
+        backlog.remove_next(segments, client, sequence, bytes);
+        backlog.lost += 1;
+        // A requeued body is still listed as in flight.
+        self.in_flight.remove(sequence);
     }
 
     /// Records that a body held by the sender was delivered or lost. Returns `false` if the body was not
@@ -201,6 +221,7 @@ impl ReplicaBacklog {
     pub(super) fn requeue(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
         let Some(body) = self.in_flight.bodies.get(&sequence) else { return 0 };
         let client = body.client.clone();
+        // To save a body from eviction, the queue copies it to its end, under a new sequence number.
         let current_sequence = body.rewritten.map_or(sequence, |copy| copy.sequence);
         let is_on_disk = segments.iter().any(|segment| segment.locate(&client, current_sequence).is_some());
         if !is_on_disk {
@@ -237,10 +258,11 @@ impl ReplicaBacklog {
     /// Records that eviction copied a body that this replica needs from sequence number `old` to `new`. The
     /// copy is requeued, unless the sender holds the original.
     pub(super) fn renumber(&mut self, client: &QueueClient, old: u64, new: BodyLocation) {
-        // A body that is copied again is still tracked under the number that its sender has.
+        // If `old` is itself a copy of a body in flight, continue with the number that the sender has.
         let old = self.in_flight.rewritten.remove(&old).unwrap_or(old);
         let backlog = self.backlogs.entry(client.clone()).or_default();
-        // The replica may never receive the old number, so heartbeats must not confirm it.
+        // The replica may never receive the old number. Counting it as lost keeps the relay's heartbeats from
+        // confirming its delivery.
         backlog.lost += 1;
         if backlog.requeued.remove(&old) {
             // The original was waiting for a retry, and the copy takes its place.
@@ -309,38 +331,41 @@ impl ReplicaBacklog {
         let mut by_client = BTreeMap::new();
         for (client, backlog) in &self.backlogs {
             let next = if backlog.bodies > 0 { backlog.from } else { end };
-            by_client.insert(client, (next, backlog.lost));
+            by_client.insert(client, ClientProgress { speaker: client.clone(), next, lost: backlog.lost });
         }
         // A body in flight has no outcome yet, so it holds back its client's progress.
         for (sequence, body) in &self.in_flight.bodies {
-            let (next, _) = by_client.entry(&body.client).or_insert((end, 0));
-            *next = (*next).min(*sequence);
+            let progress = by_client.entry(&body.client).or_insert_with(|| ClientProgress {
+                speaker: body.client.clone(),
+                next: end,
+                lost: 0,
+            });
+            progress.next = progress.next.min(*sequence);
         }
-        by_client
-            .into_iter()
-            .map(|(client, (next, lost))| ClientProgress { speaker: client.clone(), next, lost })
-            .collect()
+        by_client.into_values().collect()
     }
 
     /// Returns the number, total size and oldest arrival time of the bodies that have no final delivery
     /// outcome yet.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
-        // The default of 0 applies only if there is no such body, and then matches no sequence number.
-        let first = self.cursor(0);
+        /// A number that no body has, because sequence numbers start at 1.
+        const NO_BODY: u64 = 0;
+        let oldest_sequence = self.cursor(NO_BODY);
         let mut lag = Lag {
             bodies: self.in_flight.bodies.len() as u64,
             bytes: self.in_flight.bytes,
-            oldest_at: self.in_flight.bodies.get(&first).map(|body| body.at),
+            oldest_at: self.in_flight.bodies.get(&oldest_sequence).map(|body| body.at),
         };
         for backlog in self.backlogs.values() {
             lag.bodies += backlog.bodies;
             lag.bytes += backlog.bytes;
         }
-        // The oldest body is not in flight, so its arrival time comes from the segment index.
-        if lag.bodies > 0 && lag.oldest_at.is_none() {
-            let first_segment = segments.iter().find(|segment| segment.last >= first);
-            lag.oldest_at =
-                first_segment.map(|segment| segment.arrival_time(first).unwrap_or(segment.oldest_at));
+        // If the oldest body is not in flight, its arrival time comes from the segment index.
+        if lag.bodies > 0
+            && lag.oldest_at.is_none()
+            && let Some(segment) = segments.iter().find(|segment| segment.last >= oldest_sequence)
+        {
+            lag.oldest_at = Some(segment.arrival_time(oldest_sequence).unwrap_or(segment.oldest_at));
         }
         lag
     }

@@ -9,9 +9,21 @@ use super::{
     format::{MAX_HEADER_BYTES, QueuedRequest, RECORD_HEAD_BYTES},
     reading::BodyRead,
     segment::{BodyLocation, Segment},
-    store::{RelayQueue, WriteBatch},
+    store::{DropReason, RelayQueue, WriteBatch},
 };
 use quorate_disk::{Disk, DiskError};
+
+/// Returns the clients that use at least half of the average client's bytes. Eviction drops only their bodies
+/// (RELAY-13).
+fn large_clients(bytes_per_client: &BTreeMap<&QueueClient, u64>) -> BTreeSet<QueueClient> {
+    let client_count = (bytes_per_client.len() as u64).max(1);
+    let average_bytes = bytes_per_client.values().sum::<u64>() / client_count;
+    bytes_per_client
+        .iter()
+        .filter(|(_, bytes)| 2 * **bytes >= average_bytes)
+        .map(|(client, _)| (*client).clone())
+        .collect()
+}
 
 /// A body to preserve during eviction, with the indexes of the replicas that still need it.
 struct PreservedBody {
@@ -25,8 +37,9 @@ impl<D: Disk> RelayQueue<D> {
     /// receives copies of the bodies of clients that use little of the queue, so that those clients lose
     /// nothing. If there is no such client, `append` frees the space instead.
     pub(super) fn free_space_for(&mut self, bodies: &[QueuedRequest]) -> Result<(), DiskError> {
-        let max_record_bytes =
-            |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
+        // A body is stored with two HTTP headers, and may need a second record that names its client.
+        let max_overhead_bytes = 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES;
+        let max_record_bytes = |body: &QueuedRequest| (body.body.len() + max_overhead_bytes) as u64;
         let needed = bodies.iter().map(max_record_bytes).sum::<u64>() + self.segment_bytes();
         // Copying creates new segments, so the number of evictions needs a bound.
         for _ in 0..self.segments.len() {
@@ -36,13 +49,7 @@ impl<D: Disk> RelayQueue<D> {
                 break;
             }
             let usage = self.bytes_per_client();
-            let equal_share = usage.values().sum::<u64>() / (usage.len() as u64).max(1);
-            // RELAY-13: a client that uses less than half of an equal share loses nothing.
-            let large: BTreeSet<QueueClient> = usage
-                .iter()
-                .filter(|(_, bytes)| 2 * **bytes >= equal_share)
-                .map(|(client, _)| (*client).clone())
-                .collect();
+            let large = large_clients(&usage);
             // No client needs protection, so `append` can drop the oldest segments.
             if large.len() == usage.len() {
                 break;
@@ -56,16 +63,18 @@ impl<D: Disk> RelayQueue<D> {
     /// bodies of the other clients. If no closed segment qualifies, it drops the oldest.
     fn evict_segment(&mut self, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
         let is_mostly_large = |segment: &&Segment| {
-            let parts = segment.parts.iter().filter(|(client, _)| large.contains(client));
-            2 * parts.map(|(_, part)| part.bytes).sum::<u64>() >= segment.bytes
+            let large_parts = segment.parts.iter().filter(|(client, _)| large.contains(client));
+            let large_bytes: u64 = large_parts.map(|(_, part)| part.bytes).sum();
+            2 * large_bytes >= segment.bytes
         };
+        // Every segment is closed except the newest, which receives new bodies.
         let mut closed = self.segments.iter().take(self.segments.len() - 1);
         let Some(evicted) = closed.find(is_mostly_large).or(self.segments.front()) else { return Ok(()) };
         let number = evicted.number;
         self.rewrite_needed_bodies(number, large)?;
         // The segment may already be gone, because no replica needed it any more.
         if let Some(index) = self.segments.iter().position(|segment| segment.number == number) {
-            self.drop_segment(index, |dropped| &mut dropped.bytes);
+            self.drop_segment(index, DropReason::QueueFull);
             // A gap in the middle of the queue must be recorded, or recovery would report it as damage.
             self.is_gap_new |= index > 0;
         }

@@ -26,6 +26,11 @@ pub(super) const MAX_RECORD_BYTES: usize = RECORD_HEAD_BYTES + MAX_PAYLOAD_BYTES
 
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate relay q\n";
 const RECORD_MAGIC: [u8; 4] = *b"QrR\x01";
+/// The tags that keep the checksums of a record's header and of its payload distinct.
+const HEADER_TAG: u8 = b'h';
+const PAYLOAD_TAG: u8 = b'p';
+const HEADER_CHECKSUM_BYTES: usize = 8;
+const PAYLOAD_CHECKSUM_BYTES: usize = 16;
 /// The format version. Version 1 did not store a body's protocol.
 pub const QUEUE_FORMAT_VERSION: u32 = 2;
 
@@ -47,10 +52,13 @@ impl QueueSegmentHeader {
     /// Decodes the header at the start of `bytes`. The version is checked first, because another version may
     /// store its checksum elsewhere. Version 0 is treated as a torn write.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
-        if let Some(version) = bytes.strip_prefix(&SEGMENT_MAGIC).and_then(<[u8]>::first_chunk::<4>) {
-            match u32::from_le_bytes(*version) {
-                0 | QUEUE_FORMAT_VERSION => {}
-                other => return Err(HeaderError::Version(other)),
+        const UNWRITTEN_VERSION: u32 = 0;
+        if let Some(after_magic) = bytes.strip_prefix(&SEGMENT_MAGIC)
+            && let Some(version_bytes) = after_magic.first_chunk()
+        {
+            let version = u32::from_le_bytes(*version_bytes);
+            if version != QUEUE_FORMAT_VERSION && version != UNWRITTEN_VERSION {
+                return Err(HeaderError::Version(version));
             }
         }
         match decode_header(SEGMENT_MAGIC, SEGMENT_HEADER_BYTES, bytes) {
@@ -140,7 +148,7 @@ pub(super) struct QueueRecordHeader {
     pub(super) sequence: u64,
     /// The arrival time, by the relay's wall clock.
     pub(super) at: UnixMillis,
-    payload_check: [u8; 16],
+    payload_check: [u8; PAYLOAD_CHECKSUM_BYTES],
 }
 
 impl QueueRecordHeader {
@@ -156,9 +164,9 @@ impl QueueRecordHeader {
         if !head.starts_with(&RECORD_MAGIC) {
             return None;
         }
-        // The header ends with an 8-byte checksum of the bytes before it.
-        let (covered, check) = head.split_at(RECORD_HEAD_BYTES - 8);
-        if salt.digest(b'h', covered).as_bytes()[..8] != *check {
+        // The header ends with a checksum of the bytes before it.
+        let (covered, checksum) = head.split_at(RECORD_HEAD_BYTES - HEADER_CHECKSUM_BYTES);
+        if salt.digest(HEADER_TAG, covered).as_bytes()[..HEADER_CHECKSUM_BYTES] != *checksum {
             return None;
         }
         let header: Self = borsh::from_slice(&covered[RECORD_MAGIC.len()..]).ok()?;
@@ -181,14 +189,15 @@ pub(super) fn encode_record<T: BorshSerialize>(
     payload.serialize(bytes).expect("writing to memory does not fail");
     let payload = &bytes[start + RECORD_HEAD_BYTES..];
     let payload_bytes = u32::try_from(payload.len()).expect("callers enforce the payload size limit");
-    let payload_check =
-        salt.digest(b'p', payload).as_bytes()[..16].try_into().expect("the slice has 16 bytes");
+    let payload_check = salt.digest(PAYLOAD_TAG, payload).as_bytes()[..PAYLOAD_CHECKSUM_BYTES]
+        .try_into()
+        .expect("the slice has 16 bytes");
     let head = QueueRecordHeader { kind, payload_bytes, sequence, at, payload_check };
 
     let mut header_bytes = RECORD_MAGIC.to_vec();
     head.serialize(&mut header_bytes).expect("writing to memory does not fail");
-    let check = salt.digest(b'h', &header_bytes);
-    header_bytes.extend_from_slice(&check.as_bytes()[..8]);
+    let header_digest = salt.digest(HEADER_TAG, &header_bytes);
+    header_bytes.extend_from_slice(&header_digest.as_bytes()[..HEADER_CHECKSUM_BYTES]);
     bytes[start..start + RECORD_HEAD_BYTES].copy_from_slice(&header_bytes);
 }
 
@@ -233,14 +242,16 @@ impl<'a> RecordScanner<'a> {
         let rest = &self.bytes[self.at..];
         let head = QueueRecordHeader::decode(rest, self.salt)?;
         let payload = rest.get(RECORD_HEAD_BYTES..head.record_bytes())?;
-        let check = self.salt.digest(b'p', payload);
-        (check.as_bytes()[..16] == head.payload_check).then_some(QueueRecord { head, payload })
+        let check = self.salt.digest(PAYLOAD_TAG, payload);
+        (check.as_bytes()[..PAYLOAD_CHECKSUM_BYTES] == head.payload_check)
+            .then_some(QueueRecord { head, payload })
     }
 }
 
 impl<'a> Iterator for RecordScanner<'a> {
     type Item = ScanItem<'a>;
 
+    /// Returns the next valid record, or else the length of the invalid bytes up to the next record or the end.
     fn next(&mut self) -> Option<Self::Item> {
         if self.at == self.bytes.len() {
             return None;
@@ -249,15 +260,15 @@ impl<'a> Iterator for RecordScanner<'a> {
             self.at += record.head.record_bytes();
             return Some(ScanItem::Record(record));
         }
-        // Trust the length in a header with a valid checksum. Otherwise search byte by byte for the next
-        // header.
         let rest = &self.bytes[self.at..];
         let is_header_at = |offset: &usize| QueueRecordHeader::decode(&rest[*offset..], self.salt).is_some();
-        let damaged_bytes = match QueueRecordHeader::decode(rest, self.salt) {
+        let bytes_to_next_record = match QueueRecordHeader::decode(rest, self.salt) {
+            // Only the payload is damaged, so the header's length leads to the next record.
             Some(head) if head.record_bytes() < rest.len() => Some(head.record_bytes()),
+            // Search byte by byte for the next valid header.
             Some(_) | None => (1..rest.len()).find(is_header_at),
         };
-        let Some(bytes) = damaged_bytes else {
+        let Some(bytes) = bytes_to_next_record else {
             self.at = self.bytes.len();
             return Some(ScanItem::Tail { bytes: rest.len() });
         };

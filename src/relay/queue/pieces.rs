@@ -25,7 +25,7 @@ pub(super) struct PartialRead {
 }
 
 /// Reads `bytes` bytes of a file from `offset`. Tries a single read first, then falls back to reading piece
-/// by piece.
+/// by piece. An unreadable piece is filled with zeros and listed as damage.
 pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usize) -> PartialRead {
     let mut pieces = PartialRead {
         bytes: Vec::with_capacity(bytes),
@@ -40,7 +40,9 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
     let mut at = offset;
     while at < end {
         // End each piece at a sector boundary, so that a bad sector spoils only one piece.
-        let piece_end = (at / PIECE_BYTES).saturating_add(1).saturating_mul(PIECE_BYTES).min(end);
+        let piece_index = at / PIECE_BYTES;
+        let next_boundary = piece_index.saturating_add(1).saturating_mul(PIECE_BYTES);
+        let piece_end = next_boundary.min(end);
         let length = usize::try_from(piece_end - at).expect("a piece is short");
         match disk.read(file, at, length) {
             Ok(piece) => {

@@ -97,27 +97,25 @@ impl<D: Disk> RelayQueue<D> {
                 Err(error) => return Err(error),
             };
             let replica = &mut self.replicas[sender];
-            let deliverable = match entry {
+            match entry {
                 None => {
                     replica.dropped.damage += 1;
-                    None
+                    replica.mark_lost(&self.segments, &client, sequence, record_bytes);
                 }
                 Some(entry) if entry.at < expired_before => {
                     replica.dropped.age += 1;
-                    None
+                    replica.mark_lost(&self.segments, &client, sequence, record_bytes);
                 }
-                Some(entry) => Some(entry),
-            };
-            let arrived_at = deliverable.as_ref().map(|entry| entry.at);
-            replica.advance(&self.segments, &client, sequence, record_bytes, arrived_at);
-            self.mark_cursors_moved();
-            if let Some(entry) = deliverable {
-                taken_bytes += entry.kept.body.len() as u64;
-                if let Some(quota) = quotas.get_mut(&client) {
-                    *quota -= 1;
+                Some(entry) => {
+                    replica.mark_in_flight(&self.segments, &client, sequence, record_bytes, entry.at);
+                    taken_bytes += entry.kept.body.len() as u64;
+                    if let Some(quota) = quotas.get_mut(&client) {
+                        *quota -= 1;
+                    }
+                    taken.push(entry);
                 }
-                taken.push(entry);
             }
+            self.mark_cursors_moved();
         }
         Ok(taken)
     }
@@ -138,6 +136,16 @@ impl<D: Disk> RelayQueue<D> {
         let record = self.chunk.get(segment_number, offset, record_bytes);
         let entry = record.and_then(|record| decode_body(record, &salt, client, sequence));
         Ok(BodyRead { record_bytes, entry })
+    }
+
+    /// Counts a failed read of a segment, and returns the segment's number of failures. A segment that no
+    /// longer exists has no attempts left.
+    fn count_read_failure(&mut self, segment_number: u64) -> u32 {
+        let Some(segment) = self.segments.iter_mut().find(|segment| segment.number == segment_number) else {
+            return MAX_READ_ATTEMPTS;
+        };
+        segment.read_failures = segment.read_failures.saturating_add(1);
+        segment.read_failures
     }
 
     /// Reads a record and the data after it into the cache. Unreadable data causes an error at first, and is
@@ -162,18 +170,12 @@ impl<D: Disk> RelayQueue<D> {
             Err(error) => error,
         };
         self.read_failures += 1;
-        let failures = match self.segments.iter_mut().find(|found| found.number == segment) {
-            Some(found) => {
-                found.read_failures = found.read_failures.saturating_add(1);
-                found.read_failures
-            }
-            None => MAX_READ_ATTEMPTS,
-        };
+        let failures = self.count_read_failure(segment);
         // The failure may be temporary, so the sender retries before any data is given up.
         if failures < MAX_READ_ATTEMPTS {
             return Err(error);
         }
-        // Read whole pieces, so that the reported damage matches the sectors that the disk lost.
+        // Read the record in sector-aligned pieces, so that only the sectors that the disk lost are given up.
         let start = offset / PIECE_BYTES * PIECE_BYTES;
         let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(segment_end);
         let pieces = read_pieces(&self.disk, &file, start, length(stop - start));

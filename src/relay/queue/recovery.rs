@@ -92,13 +92,13 @@ pub(super) struct RecoveredQueueState {
 /// Whether any read succeeded during recovery, and the first read error.
 #[derive(Debug, Default)]
 struct ReadSummary {
-    any: bool,
+    has_any_succeeded: bool,
     error: Option<DiskError>,
 }
 
 impl ReadSummary {
-    fn record_read(&mut self, any: bool, error: Option<DiskError>) {
-        self.any |= any;
+    fn record_read(&mut self, has_succeeded: bool, error: Option<DiskError>) {
+        self.has_any_succeeded |= has_succeeded;
         self.error = self.error.take().or(error);
     }
 }
@@ -110,7 +110,8 @@ pub(super) fn file_name(segment: u64) -> String {
 /// Reads every segment file, and returns the queue's state together with the repairs that it needs.
 pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
-    let mut contents = RecoveredQueueState { next: 1, ..RecoveredQueueState::default() };
+    let first_sequence = 1;
+    let mut contents = RecoveredQueueState { next: first_sequence, ..RecoveredQueueState::default() };
     // Read all headers first, because a file with a damaged header needs the salt of another file.
     let mut headers = Vec::new();
     for number in numbers {
@@ -124,21 +125,28 @@ pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState
             Err(HeaderError::Malformed) => None,
             Err(HeaderError::Version(version)) => return Err(QueueOpenError::Version { file, version }),
         };
-        contents.salt = header.map(|header| header.salt).or(contents.salt);
+        if let Some(header) = header {
+            contents.salt = Some(header.salt);
+        }
         headers.push((number, header));
     }
 
     let newest_number = headers.last().map(|(number, _)| *number);
     contents.newest = newest_number.unwrap_or(0);
     for (number, header) in headers {
-        contents.read_segment(disk, number, header, Some(number) == newest_number)?;
+        let is_newest = Some(number) == newest_number;
+        contents.read_segment(disk, number, header, is_newest)?;
     }
     // RELAY-7: if nothing at all is readable, the disk has failed, and the data may be intact.
-    if let ReadSummary { any: false, error: Some(error) } = contents.reads {
+    if !contents.reads.has_any_succeeded
+        && let Some(error) = contents.reads.error
+    {
         return Err(error.into());
     }
     // A new body must not get a number that a replica's cursor has passed, or it would never be sent.
-    contents.next = contents.cursors.values().copied().fold(contents.next, u64::max);
+    for cursor in contents.cursors.values() {
+        contents.next = contents.next.max(*cursor);
+    }
     Ok(contents)
 }
 
@@ -189,7 +197,8 @@ impl RecoveredQueueState {
         };
         let records = pieces.bytes.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
         // A write torn by a power failure is still readable, so unreadable data counts as damage.
-        self.read_records(&file, number, records, salt, is_newest && !is_damaged);
+        let may_be_torn = is_newest && !is_damaged;
+        self.read_records(&file, number, records, salt, may_be_torn);
         Ok(())
     }
 
@@ -198,17 +207,19 @@ impl RecoveredQueueState {
     fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, may_be_torn: bool) {
         let mut scanner = RecordScanner::new(bytes, &salt);
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
-        // Invalid ranges that are not yet classified as damage or as a torn write.
+        // The (offset, length) of each invalid range that is not yet classified as damage or as a torn write.
         let mut invalid_ranges: Vec<(u64, u64)> = Vec::new();
-        // This is separate from `self.next`, which a duplicate of this file may already have advanced.
+        // The sequence number that the next record has if none is missing. It is separate from `self.next`,
+        // which a duplicate of this file may already have advanced.
         let mut expected_sequence = None;
         loop {
             let offset = (SEGMENT_HEADER_BYTES + scanner.offset()) as u64;
             match scanner.next() {
                 Some(ScanItem::Record(record)) => {
-                    if !invalid_ranges.is_empty() || expected_sequence != Some(record.head.sequence) {
-                        // Records are missing here, and one of them may have named the client of the next
-                        // bodies.
+                    let may_have_gap =
+                        !invalid_ranges.is_empty() || expected_sequence != Some(record.head.sequence);
+                    if may_have_gap {
+                        // A missing record may have changed the client, so the next bodies get the default one.
                         segment.current_client = QueueClient::default();
                     }
                     let is_body = record.head.kind == RecordKind::Body;
@@ -257,6 +268,7 @@ impl RecoveredQueueState {
             RecordKind::Cursors => {
                 // The checksum is valid, so decoding should succeed. If it does not, an older cursor record
                 // is safe to use (RELAY-9).
+                // Metadata records are also stored under this kind, so try both forms.
                 if let Ok(cursors) = borsh::from_slice::<Vec<ReplicaCursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
                 } else if let Some(note) = MetadataRecord::decode(record.payload) {
@@ -271,9 +283,12 @@ impl RecoveredQueueState {
         match note {
             MetadataRecord::Speaker(client) => segment.current_client = client,
             MetadataRecord::Progress(ProgressRecord { ahead, missing }) => {
-                // A body's delivery outcome is final, so older entries stay valid. They are kept for a
-                // replica that is removed from the configuration and added again.
-                self.ahead.extend(ahead.into_iter().map(|(replica, client, next)| ((replica, client), next)));
+                // `ahead` lists the clients whose delivery is past their replica's cursor. Entries of older
+                // records stay valid, and are kept for a replica that is removed and later added again.
+                for (replica, client, first_undelivered) in ahead {
+                    self.ahead.insert((replica, client), first_undelivered);
+                }
+                // `missing` lists all ranges of sequence numbers whose segments were deleted to free space.
                 self.missing = missing;
             }
         }
@@ -296,7 +311,7 @@ impl RecoveredQueueState {
         self.next = self.next.max(sequence);
     }
 
-    /// Returns the number of lost bodies at or after `cursor`.
+    /// Returns the number of bodies that were lost to damage, from the sequence number `cursor` on.
     pub(super) fn count_lost_from(&self, cursor: u64) -> u64 {
         let mut total = 0;
         for &(lost_start, lost_end) in &self.lost {
@@ -304,7 +319,9 @@ impl RecoveredQueueState {
             // Bodies whose segment was deleted to free space are already counted as dropped.
             let mut already_counted = 0;
             for &(missing_start, missing_end) in &self.missing {
-                already_counted += lost_end.min(missing_end).saturating_sub(start.max(missing_start));
+                let overlap_start = start.max(missing_start);
+                let overlap_end = lost_end.min(missing_end);
+                already_counted += overlap_end.saturating_sub(overlap_start);
             }
             total += lost_end.saturating_sub(start).saturating_sub(already_counted);
         }

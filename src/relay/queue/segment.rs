@@ -74,12 +74,13 @@ impl ClientIndex {
 }
 
 impl Segment {
-    /// Creates a segment without bodies.
+    /// Creates a segment without bodies. `first` is the sequence number that its first body will get, and `end`
+    /// is the file's length in bytes.
     pub(super) const fn empty(number: u64, first: u64, end: u64, salt: Option<Salt>) -> Self {
         Self {
             number,
             first,
-            last: first - 1,
+            last: first - 1, // The range `first..=last` is empty.
             end,
             salt,
             bodies: 0,

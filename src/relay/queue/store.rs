@@ -17,7 +17,7 @@ use super::{
         DamagedRange, QueueOpenError, QueueRecovery, RecoveredQueueState, file_name, read_all_segments,
     },
     segment::{BodyLocation, Segment},
-    stats::{ClientProgress, DeliveryOutcome, DroppedBodies, QueueStatus, ReplicaQueueStatus},
+    stats::{ClientProgress, DeliveryOutcome, QueueStatus, ReplicaQueueStatus},
 };
 use quorate_disk::{Disk, DiskError, Salt};
 use quorate_types::{Millis, UnixMillis};
@@ -52,6 +52,13 @@ pub(super) struct WriteBatch {
     pub(super) bodies: Vec<(QueueClient, BodyLocation)>,
     /// Whether the batch rewrites bodies that are already in the queue.
     pub(super) is_rewrite: bool,
+}
+
+/// The reason why a segment is deleted before every replica has received its bodies.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DropReason {
+    Expired,
+    QueueFull,
 }
 
 /// The relay's durable queue of request bodies, with delivery state for each replica.
@@ -95,12 +102,7 @@ impl<D: Disk> RelayQueue<D> {
         let mut contents = read_all_segments(&disk)?;
         make_durable(&mut disk, &contents)?;
         let mut recovery = contents.report.clone();
-        let forgotten = contents.cursors.iter().filter(|(name, _)| !config.replicas.contains(name));
-        // Report the bodies that were still waiting for replicas that are no longer configured.
-        recovery.forgotten = forgotten
-            .map(|(name, next)| (name.clone(), count_bodies_from(&contents.segments, *next)))
-            .filter(|(_, bodies)| *bodies > 0)
-            .collect();
+        recovery.forgotten = count_bodies_of_removed_replicas(&contents, &config.replicas);
         let mut queue = Self {
             salt: contents.salt.unwrap_or(config.salt),
             next: contents.next,
@@ -190,7 +192,7 @@ impl<D: Disk> RelayQueue<D> {
         let expired_before = now.minus(self.config.max_age);
         // The newest segment always stays, because it receives new bodies.
         while self.segments.len() > 1 && self.segments[0].newest_at < expired_before {
-            self.drop_segment(0, |dropped| &mut dropped.age);
+            self.drop_segment(0, DropReason::Expired);
         }
         for replica in &mut self.replicas {
             replica.remove_idle_clients(|client| self.clients.has_slot(client));
@@ -266,7 +268,7 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Appends the bodies and any changed delivery progress, and then removes the segments that every replica
-    /// has received.
+    /// has received. A replica's cursor is the sequence number of its first undelivered body.
     fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         self.free_space_for(bodies)?;
         let mut batch = WriteBatch::default();
@@ -279,7 +281,8 @@ impl<D: Disk> RelayQueue<D> {
         }
         // Per-client progress waits for periodic maintenance, which commits no bodies. A gap left by eviction
         // cannot wait, because recovery would report it as damage.
-        if (self.progress_moved && bodies.is_empty()) || self.is_gap_new {
+        let is_maintenance = bodies.is_empty();
+        if (self.progress_moved && is_maintenance) || self.is_gap_new {
             self.encode_progress_record(&mut batch.bytes, now);
         }
         self.append(batch)?;
@@ -305,13 +308,16 @@ impl<D: Disk> RelayQueue<D> {
         let end = self.current_segment().end + batch.bytes.len() as u64 + record.len() as u64;
         // An empty segment accepts even an oversized body, which would fit no better in the next one.
         if segment_has_bodies && end > self.segment_bytes() {
-            let next = WriteBatch { is_rewrite: batch.is_rewrite, ..WriteBatch::default() };
-            self.append(std::mem::replace(batch, next))?;
+            let empty_batch = WriteBatch { is_rewrite: batch.is_rewrite, ..WriteBatch::default() };
+            let full_batch = std::mem::replace(batch, empty_batch);
+            self.append(full_batch)?;
             let spare_bytes = 0;
             self.create_segment(spare_bytes)?;
         }
-        let previous_client =
-            batch.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
+        let previous_client = match batch.bodies.last() {
+            Some((client, _)) => client,
+            None => &self.current_segment().current_client,
+        };
         // RELAY-14: a body's record does not name its client, so a metadata record marks each change.
         if *previous_client != client {
             MetadataRecord::Speaker(client.clone()).encode(&mut batch.bytes, self.next, at, &self.salt);
@@ -335,13 +341,13 @@ impl<D: Disk> RelayQueue<D> {
         if bytes.is_empty() {
             return Ok(());
         }
-        // Do not drop segments for a rewrite. Its source may be the oldest segment, which is deleted right
-        // afterwards.
+        // A rewrite copies bodies out of a segment that is about to be evicted. That eviction frees the space,
+        // so nothing is dropped here.
         while !is_rewrite
             && self.segments.len() > 1
             && self.total_bytes() + bytes.len() as u64 > self.config.bytes
         {
-            self.drop_segment(0, |dropped| &mut dropped.bytes);
+            self.drop_segment(0, DropReason::QueueFull);
         }
         let file = file_name(self.current_segment().number);
         self.disk.append(&file, &bytes)?;
@@ -365,7 +371,8 @@ impl<D: Disk> RelayQueue<D> {
         Ok(())
     }
 
-    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `spare_bytes` more bytes.
+    /// Creates a new segment that starts with the current delivery progress, and closes the previous one
+    /// (RELAY-2). Fails unless the disk has space for `spare_bytes` more bytes.
     fn create_segment(&mut self, spare_bytes: usize) -> Result<(), DiskError> {
         self.newest = self.newest.saturating_add(1);
         let number = self.newest;
@@ -465,13 +472,15 @@ impl<D: Disk> RelayQueue<D> {
         error
     }
 
-    /// Deletes a segment, and counts its undelivered bodies as dropped for each replica. `counter` selects
-    /// the counter for the reason.
-    pub(super) fn drop_segment(&mut self, index: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
+    /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
+    pub(super) fn drop_segment(&mut self, index: usize, reason: DropReason) {
         let Some(removed) = self.remove_segment(index) else { return };
         for replica in &mut self.replicas {
             let lost = replica.drop_segment_bodies(&self.segments, &removed);
-            *counter(&mut replica.dropped) += lost;
+            match reason {
+                DropReason::Expired => replica.dropped.age += lost,
+                DropReason::QueueFull => replica.dropped.bytes += lost,
+            }
         }
         self.mark_cursors_moved();
     }
@@ -506,6 +515,19 @@ impl<D: Disk> RelayQueue<D> {
         backlog.dropped.damage = contents.count_lost_from(cursor);
         backlog
     }
+}
+
+/// Returns the name and the number of waiting bodies of each replica that is no longer `configured`. Replicas
+/// without waiting bodies are left out.
+fn count_bodies_of_removed_replicas(
+    contents: &RecoveredQueueState,
+    configured: &[String],
+) -> Vec<(String, u64)> {
+    let removed = contents.cursors.iter().filter(|(name, _)| !configured.contains(name));
+    removed
+        .map(|(name, cursor)| (name.clone(), count_bodies_from(&contents.segments, *cursor)))
+        .filter(|(_, bodies)| *bodies > 0)
+        .collect()
 }
 
 /// Truncates a torn write (RELAY-7), and syncs all recovered data (RELAY-8).
