@@ -196,8 +196,9 @@ impl CircuitBreaker {
         self.failed += 1;
         // EDGE-2: only the first failure and a failed probe start a backoff. Any other attempt was already in
         // flight with the first, and counts as the same failure.
-        if is_probe || self.failures == 0 {
-            if self.failures == 0 {
+        let starts_outage = self.failures == 0;
+        if is_probe || starts_outage {
+            if starts_outage {
                 self.since = Some(now);
             }
             self.failures = self.failures.saturating_add(1);

@@ -34,18 +34,20 @@ pub fn steady_clock() -> UnixMillis {
     time
 }
 
-/// Returns [`steady_clock`], and the size of the step that it leaves out.
+/// Returns the wall-clock time without any large forward jump that is too recent to trust. While such a jump is
+/// left out, its size is returned too.
 #[must_use]
 pub fn steady_clock_and_step() -> (UnixMillis, Option<Millis>) {
+    const MAX_READING_GAP: Millis = Millis::from_secs(1);
     static FILTER: Mutex<StepFilter> = Mutex::new(StepFilter::new());
     let mut filter = FILTER.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
         // If this thread is suspended between the two clock readings, the gap looks like a step of the wall
         // clock, so read them again.
-        let before = uptime();
+        let uptime_before = uptime();
         let wall = wall_clock();
-        if uptime() <= before.plus(Millis::from_secs(1)) {
-            return filter.read(wall, before);
+        if uptime() <= uptime_before.plus(MAX_READING_GAP) {
+            return filter.read(wall, uptime_before);
         }
     }
 }

@@ -98,15 +98,16 @@ impl ConfigText<'_> {
 /// field `x`, expected one of `a`, `b`", the first name in backticks is the unknown one and the rest are the
 /// known ones.
 fn add_name_suggestion(message: &str) -> String {
+    // Every second part lies between two backticks.
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let is_unknown_name = message.starts_with("unknown field") || message.starts_with("unknown variant");
-    match quoted.split_first() {
-        Some((wrong, known)) if is_unknown_name => match closest_name(wrong, known.iter().copied()) {
-            Some(near) => format!("`{wrong}` is not known here; did you mean `{near}`?"),
-            None => message.to_owned(),
-        },
-        _ => message.to_owned(),
+    if is_unknown_name
+        && let Some((wrong, known)) = quoted.split_first()
+        && let Some(near) = closest_name(wrong, known.iter().copied())
+    {
+        return format!("`{wrong}` is not known here; did you mean `{near}`?");
     }
+    message.to_owned()
 }
 
 /// Returns the known name closest to `wrong`, if `wrong` is likely a typo of it. A known name qualifies if it

@@ -6,7 +6,7 @@ mod gauges;
 
 use axum::{
     body::Bytes,
-    http::{HeaderMap, HeaderName, HeaderValue, Method},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use std::{error::Error, io::Read as _, path::Path, time::Duration};
@@ -86,7 +86,8 @@ pub struct PrometheusClient {
 }
 
 impl PrometheusClient {
-    /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
+    /// Creates a client for the server at `url`, without sending a request. `ca` is a file of CA certificates,
+    /// and `headers` a file of `Name: value` lines to send with each request.
     pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, SetupError> {
         let (public_url, login) = split_login(url);
         // API paths and parameters are appended to this URL.
@@ -157,12 +158,21 @@ fn classify_refusal(endpoint: &str, response: &HttpResponse, sent: &HeaderMap) -
     // Servers report an exceeded query limit under several statuses, so the message decides.
     let is_limit = body["errorType"] == "timeout"
         || ["limit", "exceed", "too many"].iter().any(|word| why.contains(word));
-    let failure = match response.status.as_u16() {
-        413 | 422 | 504 => RequestFailure::TooLarge,
-        400 | 500 | 503 if is_limit => RequestFailure::TooLarge,
-        429 | 500 | 502 | 503 => RequestFailure::Overloaded,
-        400 => RequestFailure::InvalidQuery,
-        401 | 403 => RequestFailure::Unauthorized,
+    let failure = match response.status {
+        StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY | StatusCode::GATEWAY_TIMEOUT => {
+            RequestFailure::TooLarge
+        }
+        StatusCode::BAD_REQUEST | StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE
+            if is_limit =>
+        {
+            RequestFailure::TooLarge
+        }
+        StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::INTERNAL_SERVER_ERROR
+        | StatusCode::BAD_GATEWAY
+        | StatusCode::SERVICE_UNAVAILABLE => RequestFailure::Overloaded,
+        StatusCode::BAD_REQUEST => RequestFailure::InvalidQuery,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RequestFailure::Unauthorized,
         _ => RequestFailure::NotPrometheus,
     };
     let message = format!("{endpoint} responds with {}: {why}", response.status);

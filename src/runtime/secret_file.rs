@@ -80,13 +80,19 @@ struct Mount {
 }
 
 impl Mount {
+    /// Parses a line of `/proc/self/mountinfo`. Returns `None` if it is malformed.
     fn parse(line: &[u8]) -> Option<Self> {
+        const MOUNT_POINT_FIELD: usize = 4;
+        const OPTIONS_FIELD: usize = 5;
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-        // The mount point and options have fixed positions. The file system type follows the `-`.
+        // The file system type follows a `-` field, whose position varies.
         let type_index = fields.iter().position(|field| *field == b"-")? + 1;
         Some(Self {
-            point: unescape_path(fields.get(4)?),
-            is_read_only: fields.get(5)?.split(|byte| *byte == b',').any(|option| option == b"ro"),
+            point: unescape_path(fields.get(MOUNT_POINT_FIELD)?),
+            is_read_only: fields
+                .get(OPTIONS_FIELD)?
+                .split(|byte| *byte == b',')
+                .any(|option| option == b"ro"),
             is_in_memory: matches!(*fields.get(type_index)?, b"tmpfs" | b"ramfs"),
         })
     }

@@ -49,33 +49,38 @@ impl StepFilter {
     /// Returns the time to use. While a large forward step of the wall clock is being ignored, that is the
     /// time without the step, and the step's size is returned too. `uptime` must include suspensions.
     pub(super) fn read(&mut self, wall: UnixMillis, uptime: Millis) -> (UnixMillis, Option<Millis>) {
+        // The time that the clock would show if it had not stepped since the last accepted reading.
         let expected = self.followed.map_or(wall, |followed| followed.projected_to(uptime));
-        let size = wall.since(expected); // Zero unless the clock stepped forward.
+        let forward_step = wall.since(expected);
+        let backward_step = expected.since(wall);
+        self.track_backward_step(backward_step, uptime);
 
-        // After a large step back, remember the earlier clock for a while. A return to it is a correction,
-        // which is followed at once.
-        self.before_step_back.take_if(|before| uptime > before.uptime.plus(STEP_HOLD));
-        if expected.since(wall) > FAR_STEP {
-            self.before_step_back = self.before_step_back.or(self.followed);
-        }
-        let is_return =
+        // A forward step that only undoes a recent backward step is a correction, and is accepted at once.
+        let is_correction =
             self.before_step_back.is_some_and(|before| wall.since(before.projected_to(uptime)) <= FAR_STEP);
-
-        // A large forward step may be a mistake, so it is followed only once it has lasted for `STEP_HOLD`.
-        if size > FAR_STEP && !is_return {
+        // Any other large forward step may be a mistake, so it must first last for `STEP_HOLD`.
+        if forward_step > FAR_STEP && !is_correction {
             let step = match self.pending {
-                Some(pending) if size <= pending.size.plus(FAR_STEP) => pending,
-                // A further far step starts the wait again.
-                Some(_) | None => PendingStep { size, due: uptime.plus(STEP_HOLD) },
+                Some(pending) if forward_step <= pending.size.plus(FAR_STEP) => pending,
+                // The first large step starts the wait, and a further one starts it again.
+                Some(_) | None => PendingStep { size: forward_step, due: uptime.plus(STEP_HOLD) },
             };
             self.pending = Some(step);
             if uptime < step.due {
-                return (expected, Some(size));
+                return (expected, Some(forward_step));
             }
         }
         self.followed = Some(ClockReading { wall, uptime });
         self.pending = None;
         (wall, None)
+    }
+
+    /// Remembers the last reading before a large backward step, for [`STEP_HOLD`].
+    fn track_backward_step(&mut self, backward_step: Millis, uptime: Millis) {
+        self.before_step_back.take_if(|before| uptime > before.uptime.plus(STEP_HOLD));
+        if backward_step > FAR_STEP && self.before_step_back.is_none() {
+            self.before_step_back = self.followed;
+        }
     }
 }
 

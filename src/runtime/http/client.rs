@@ -178,14 +178,14 @@ impl HttpClient {
     /// Creates a client for an engine from PEM text: the CA certificates to trust instead of the system's, and a
     /// client certificate with its key.
     pub fn for_engine(authorities: Option<&str>, identity: Option<(&str, &str)>) -> Result<Self, String> {
-        let authorities = authorities.map(|pem| TrustStore::from_pem(pem.as_bytes())).transpose();
-        let identity = identity.map(|(certificate, key)| trust::parse_client_certificate(certificate, key));
-        let shared = HttpClientInner {
-            authorities: authorities
-                .map_err(|_| "the CA certificate is not a valid certificate in PEM form")?,
-            client_certificate: identity.transpose()?,
-            ..HttpClientInner::default()
-        };
+        let authorities = authorities
+            .map(|pem| TrustStore::from_pem(pem.as_bytes()))
+            .transpose()
+            .map_err(|_| "the CA certificate is not a valid certificate in PEM form")?;
+        let client_certificate = identity
+            .map(|(certificate, key)| trust::parse_client_certificate(certificate, key))
+            .transpose()?;
+        let shared = HttpClientInner { authorities, client_certificate, ..HttpClientInner::default() };
         Ok(Self { shared: Arc::new(shared), ..Self::default() })
     }
 
@@ -258,8 +258,9 @@ impl HttpClient {
         self.send(Method::POST, address, headers, body, bounds).await
     }
 
-    /// Sends a request with any method. An `Authorization` header in `headers` takes precedence over the
-    /// client's token, and that over a login in the address. That login is not sent to another machine unencrypted.
+    /// Sends a request with any method. It uses the first of these credentials: an `Authorization` header in
+    /// `headers`, the client's token, or a login in the address. A login is not sent to another machine
+    /// unencrypted.
     pub async fn send(
         &self,
         method: Method,
@@ -271,7 +272,8 @@ impl HttpClient {
         self.exchange(method, address, headers, body, bounds).await.map(|(response, _)| response)
     }
 
-    /// Like [`Self::send`], but also returns the response's headers.
+    /// Sends a request, and returns the response with its headers. It uses the first of these credentials: an
+    /// `Authorization` header in `headers`, the client's token, or a `user:password@` login in the address.
     #[doc(hidden)]
     pub async fn exchange(
         &self,
@@ -327,11 +329,13 @@ impl HttpClient {
         // In `http://ada:7/x@host`, `ada` may be a host or a user. Accept such a URL only if it starts with a
         // plain host and a valid port. Otherwise part of a login could be looked up in DNS.
         let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
-        if has_ambiguous_login(address) && (has_user || uri.port().is_none()) {
+        let starts_with_host_and_port = !has_user && uri.port().is_some();
+        if has_ambiguous_login(address) && !starts_with_host_and_port {
             return Err(not_an_address(address));
         }
 
-        // A pinned server authenticates this client by its key, so it never receives a bearer token.
+        // A server is pinned if this client knows its public key. It authenticates this client by key too, so
+        // it never receives a bearer token.
         let identity_if_pinned =
             self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some());
         let token = match identity_if_pinned {
@@ -364,30 +368,19 @@ impl HttpClient {
         } else {
             self.shared.proxied_client().request(request).await
         };
-        // A mismatch between the scheme and the server is a common mistake, so it gets a hint.
-        let response = response.map_err(|source| match tls_error(&source) {
-            Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
-                address: address(),
-                source: "the server does not use TLS; try http://".into(),
-            },
-            Some(why) => HttpError::Untrusted { address: address(), why },
-            None if is_http_parse_error(&source) => HttpError::Unreachable {
-                address: address(),
-                source: "the response is not plain HTTP; try https://".into(),
-            },
-            None => HttpError::Unreachable { address: address(), source: source.into() },
-        })?;
+        let response = response.map_err(|source| explain_request_error(address(), source))?;
 
         let (Parts { status, headers, .. }, body) = response.into_parts();
         let retry_after = headers.get(header::RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, wall_clock()));
         // Redirects are not followed. Callers quote the body in their errors, so it names the destination,
         // without the query, which can hold tokens.
-        if let Some(location) =
-            headers.get(header::LOCATION).and_then(|value| value.to_str().ok()?.split('?').next())
-            && status.is_redirection()
+        let location = headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
+        if status.is_redirection()
+            && let Some(location) = location
         {
-            let body = format!("a redirect to {}", without_logins(location)).into();
+            let without_query = location.split('?').next().unwrap_or_default();
+            let body = format!("a redirect to {}", without_logins(without_query)).into();
             return Ok((HttpResponse { status, body, retry_after }, headers));
         }
         match Limited::new(body, max_body_bytes).collect().await {
@@ -475,6 +468,21 @@ pub fn is_confidential(address: &str) -> bool {
 fn is_loopback_host(host: &str) -> bool {
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     address.map_or(host.eq_ignore_ascii_case("localhost"), |address| address.to_canonical().is_loopback())
+}
+
+/// Converts the error of a request that got no response. Using `http://` for a TLS server, or the reverse, is a
+/// common mistake, so it gets a hint.
+fn explain_request_error(address: String, source: hyper_util::client::legacy::Error) -> HttpError {
+    match tls_error(&source) {
+        Some(rustls::Error::InvalidMessage(_)) => {
+            HttpError::Unreachable { address, source: "the server does not use TLS; try http://".into() }
+        }
+        Some(why) => HttpError::Untrusted { address, why },
+        None if is_http_parse_error(&source) => {
+            HttpError::Unreachable { address, source: "the response is not plain HTTP; try https://".into() }
+        }
+        None => HttpError::Unreachable { address, source: source.into() },
+    }
 }
 
 /// Returns the TLS error in the error's source chain, if there is one.

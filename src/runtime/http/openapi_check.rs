@@ -49,8 +49,10 @@ pub fn find_mismatch(
     };
     let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
     // Without a content type, take the documented JSON type, or the only documented type.
-    let is_sent_type =
-        |name: &str| kind.map_or_else(|| name.ends_with("json") || content.len() == 1, |kind| kind == name);
+    let is_sent_type = |name: &str| match kind {
+        Some(kind) => kind == name,
+        None => name.ends_with("json") || content.len() == 1,
+    };
     let Some((name, media_type)) = content.iter().find(|(name, _)| is_sent_type(name)) else {
         return mismatch("this content type is not documented");
     };
@@ -101,6 +103,7 @@ impl<'a> SchemaValidator<'a> {
     /// Checks that the value matches the schema and has no undocumented members.
     fn validate(&self, schema: &'a Value, value: &'a Value) -> Result<(), SchemaError> {
         let Some(schema) = schema.as_object() else {
+            // The schema `true` allows every value, and `false` allows none.
             return if *schema == Value::Bool(true) { Ok(()) } else { Err(SchemaError::NoValueAllowed) };
         };
         let known = self.documented_members(schema, value)?;
@@ -190,6 +193,7 @@ impl<'a> SchemaValidator<'a> {
                 list().zip(items).try_for_each(|(rule, item)| self.validate(rule, item))?;
                 true
             }
+            // A bound applies only to values of its own type.
             "minItems" => value.as_array().is_none_or(|items| Some(items.len() as u64) >= rule.as_u64()),
             "maxItems" => value.as_array().is_none_or(|items| Some(items.len() as u64) <= rule.as_u64()),
             "type" => names.any(|name| has_json_type(name, value)),

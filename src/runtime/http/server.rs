@@ -131,11 +131,12 @@ impl Server {
             let shift = listeners.len().min(1); // Rotating an empty list by 1 would panic.
             listeners.rotate_left(shift);
             let accept = std::future::poll_fn(|context| {
-                listeners
-                    .iter()
-                    .map(|listener| listener.poll_accept(context))
-                    .find(Poll::is_ready)
-                    .unwrap_or(Poll::Pending)
+                for listener in &listeners {
+                    if let Poll::Ready(accepted) = listener.poll_accept(context) {
+                        return Poll::Ready(accepted);
+                    }
+                }
+                Poll::Pending
             });
             let accepted = tokio::select! {
                 accepted = accept => accepted,
@@ -144,6 +145,7 @@ impl Server {
                 _ = stop.wait_for(|stop| *stop) => break,
             };
             let Ok((stream, address)) = accepted else {
+                // The process may be out of file descriptors, so an immediate retry would spin.
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
@@ -212,13 +214,7 @@ impl ConnectionContext {
         let service = RequestService {
             router: self.router.clone(),
             client: ClientName(address.ip().to_canonical().to_string().into()),
-            key: match &transport {
-                Transport::Encrypted(stream) => {
-                    let (_, session) = stream.get_ref();
-                    quorate_tls::peer_key(session.peer_certificates()).map(ClientKey)
-                }
-                Transport::Plain(_) => None,
-            },
+            key: client_key(&transport),
             deadlines: Arc::clone(&deadlines),
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
@@ -261,6 +257,7 @@ impl ConnectionContext {
             self.counters.record_termination(reason);
         }
         let transport = connection.into_parts().io.into_inner().transport;
+        // After an invalid request head or an early response, the client may still be sending.
         let has_unread_input = head_error.is_some() || deadlines.answered_early();
         close(transport, has_unread_input).await;
     }
@@ -291,7 +288,7 @@ impl ConnectionContext {
             }
             // Clients do not accept a response before they have started to send a request.
             let first_read = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
-            let has_started_request = matches!(first_read, Ok(Ok(1..)));
+            let has_started_request = matches!(first_read, Ok(Ok(bytes_read)) if bytes_read > 0);
             if has_started_request && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok() {
                 let has_unread_input = true;
                 close(transport, has_unread_input).await;
@@ -312,6 +309,17 @@ impl ConnectionContext {
             Err(_) => self.counters.record_termination(TerminationReason::HandshakeTimeout),
         }
         None
+    }
+}
+
+/// Returns the key with which the client authenticated in the TLS handshake, if it did.
+fn client_key(transport: &Transport) -> Option<ClientKey> {
+    match transport {
+        Transport::Encrypted(stream) => {
+            let (_, session) = stream.get_ref();
+            quorate_tls::peer_key(session.peer_certificates()).map(ClientKey)
+        }
+        Transport::Plain(_) => None,
     }
 }
 
@@ -352,9 +360,10 @@ async fn close(mut transport: Transport, has_unread_input: bool) {
     let reading = async {
         let mut buffer = vec![0; 16 * 1024];
         let mut remaining_bytes = LINGER_BYTES;
-        while let Ok(Ok(read @ 1..)) = timeout(LINGER_TIMEOUT, transport.read(&mut buffer)).await {
-            remaining_bytes = remaining_bytes.saturating_sub(read);
-            if remaining_bytes == 0 {
+        while let Ok(Ok(bytes_read)) = timeout(LINGER_TIMEOUT, transport.read(&mut buffer)).await {
+            let has_client_closed = bytes_read == 0;
+            remaining_bytes = remaining_bytes.saturating_sub(bytes_read);
+            if has_client_closed || remaining_bytes == 0 {
                 break;
             }
         }

@@ -126,10 +126,14 @@ impl GaugeQuery {
         };
 
         recent.record(values.keys(), at);
-        let value_of = |labels: &Labels| values.get(labels).copied().filter(|value| !value.is_nan());
-        let mut filled = BTreeMap::from_iter(
-            recent.last_seen.keys().map(|labels| (labels.clone(), value_of(labels).unwrap_or(missing))),
-        );
+        let mut filled = BTreeMap::new();
+        for labels in recent.last_seen.keys() {
+            let value = match values.get(labels) {
+                Some(value) if !value.is_nan() => *value,
+                Some(_) | None => missing,
+            };
+            filled.insert(labels.clone(), value);
+        }
         // No series is known, so a single one without labels carries the value.
         if filled.is_empty() {
             filled.insert(Labels::new(), missing);

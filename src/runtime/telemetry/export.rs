@@ -156,18 +156,16 @@ impl TraceExporter {
         // The processor's shutdown blocks the calling thread until the queue is flushed.
         let ended =
             tokio::task::spawn_blocking(move || self.processor.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
-        match tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await {
-            Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(error))) => tracing::warn!(
-                target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown"
-            ),
-            Ok(Err(error)) => {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown");
-            }
-            Err(_) => {
-                tracing::warn!(target: LOG_TARGET, "timed out exporting the remaining spans at shutdown");
-            }
-        }
+        let Ok(joined) = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await else {
+            tracing::warn!(target: LOG_TARGET, "timed out exporting the remaining spans at shutdown");
+            return;
+        };
+        let error = match joined {
+            Ok(Ok(())) => return,
+            Ok(Err(export_error)) => export_error.to_string(),
+            Err(task_error) => task_error.to_string(),
+        };
+        tracing::warn!(target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown");
     }
 }
 

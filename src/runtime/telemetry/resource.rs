@@ -11,7 +11,8 @@ use percent_encoding::percent_decode_str;
 const LOG_TARGET: &str = "quorate::process::telemetry::resource";
 const ATTRIBUTES_VARIABLE: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
-/// Builds the resource of the replica or agent named `instance`.
+/// Builds the OpenTelemetry resource of the replica or agent named `instance`. A later attribute overrides an
+/// earlier one, so the environment can change the service's name, but not its version or instance.
 pub(super) fn from_environment(instance: &str) -> Resource {
     let attributes = read_variable(ATTRIBUTES_VARIABLE).and_then(|list| parse_attributes(&list));
     let name = read_variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name));

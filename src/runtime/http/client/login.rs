@@ -62,11 +62,14 @@ fn find_end_of_login(rest: &str) -> LoginEnd {
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // The colons of an IPv6 address in brackets do not start a password.
     let may_have_password = authority.contains(':') && !authority.starts_with('[');
-    match rest.rfind('@') {
-        // An `@` after the authority is either in the path, or ends a password that contains `/`, `?` or `#`.
-        Some(last) if last > authority.len() && may_have_password => LoginEnd::PerhapsAt(last),
-        Some(_) | None => authority.rfind('@').map_or(LoginEnd::None, LoginEnd::At),
+    // An `@` after the authority is either in the path, or ends a password that contains `/`, `?` or `#`.
+    if may_have_password
+        && let Some(last_at) = rest.rfind('@')
+        && last_at > authority.len()
+    {
+        return LoginEnd::PerhapsAt(last_at);
     }
+    authority.rfind('@').map_or(LoginEnd::None, LoginEnd::At)
 }
 
 pub(crate) fn basic_authorization(login: &(String, String)) -> HeaderValue {

@@ -88,12 +88,16 @@ impl ProxyConnector {
 /// Returns the host, domain or network of a `NO_PROXY` entry, unless the entry is for another port.
 fn excluded_host(entry: &str, port: u16) -> Option<&str> {
     // An IPv6 address has a port only if it is in brackets.
-    let with_port = entry.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
-    let host = match with_port {
-        Some((host, entry_port)) if entry_port.parse() == Ok(port) => host,
-        Some(_) => return None,
-        None => entry,
-    };
+    let mut host = entry;
+    if let Some((before_colon, entry_port)) = entry.rsplit_once(':') {
+        let is_bare_ipv6 = before_colon.contains(':') && !before_colon.ends_with(']');
+        if !is_bare_ipv6 {
+            if entry_port.parse() != Ok(port) {
+                return None;
+            }
+            host = before_colon;
+        }
+    }
     Some(host.trim_start_matches("*.").trim_matches(['[', ']']))
 }
 

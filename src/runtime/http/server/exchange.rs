@@ -79,8 +79,8 @@ impl RequestService {
             *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             response.headers_mut().remove(header::RETRY_AFTER);
         }
-        let early = !progress.lock_state().ended;
-        (response, early)
+        let is_before_end_of_request = !progress.lock_state().ended;
+        (response, is_before_end_of_request)
     }
 
     fn exceeded_size_limit(&self, request: &Request<Body>) -> Option<TerminationReason> {

@@ -229,8 +229,13 @@ impl<B: HttpBody<Data = Bytes> + Unpin> MessageBody<B> {
             let missing = PREFIX_BYTES - prefix.len();
             prefix.extend(first.split_to(first.len().min(missing)));
         }
-        let [flag @ (0 | 1), length @ ..] = <[u8; PREFIX_BYTES]>::try_from(prefix).ok()? else { return None };
-        let is_compressed = flag == 1;
+        // The prefix is a compression flag, followed by the message's length in four bytes.
+        let [flag, length @ ..] = <[u8; PREFIX_BYTES]>::try_from(prefix).ok()?;
+        let is_compressed = match flag {
+            0 => false,
+            1 => true,
+            _ => return None,
+        };
         let left = u32::from_be_bytes(length).try_into().ok()?;
         Some((is_compressed, Self { first: Some(first), rest, left }))
     }
@@ -243,6 +248,8 @@ where
     type Data = Bytes;
     type Error = BoxError;
 
+    /// Yields the message's bytes: first those that arrived with its prefix, then the rest of the stream. Fails
+    /// if the stream is shorter or longer than the prefix stated. `self.left` counts the bytes still expected.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

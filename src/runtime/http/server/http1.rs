@@ -31,7 +31,9 @@ async fn respond(service: RequestService, request: Request<Incoming>) -> Respons
         // The Java SDK may send gRPC over HTTP/1 with TLS. It reads the status from the headers, so a success
         // needs one there too.
         let mut response = Box::pin(grpc::respond(service, request)).await;
-        let has_failed = *response.headers_mut().entry("grpc-status").or_insert(0.into()) != "0";
+        const GRPC_OK: &str = "0";
+        let status = response.headers_mut().entry("grpc-status").or_insert(HeaderValue::from_static(GRPC_OK));
+        let has_failed = *status != GRPC_OK;
         // A failed call may not have read its whole body.
         (response, has_failed)
     } else {

@@ -45,6 +45,7 @@ pub(super) async fn is_requested(transport: &Transport) -> bool {
             session.alpn_protocol() == Some(b"h2")
         }
         Transport::Plain(stream) => {
+            // Without TLS, an HTTP/2 client starts with the preface `PRI * HTTP/2.0`.
             let mut start = [0; 4];
             stream.peek(&mut start).await.is_ok() && start == *b"PRI "
         }
@@ -56,6 +57,7 @@ pub(super) async fn is_requested(transport: &Transport) -> bool {
 pub(super) async fn serve(transport: Transport, service: RequestService, mut stop: watch::Receiver<bool>) {
     let bounds = Arc::clone(&service.bounds);
     let counters = Arc::clone(&service.counters);
+    // The number of calls in progress, which is `None` until the first call.
     let (calls, call_count) = watch::channel(None);
     let respond = service_fn(move |request: hyper::Request<_>| {
         let service = service.clone();

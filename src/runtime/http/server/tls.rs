@@ -90,16 +90,19 @@ impl Tls {
         let has_loaded_before = AtomicBool::new(false);
         let load = move || {
             let loaded = read(&files)?;
-            let expired = loaded.expires.filter(|expires| *expires <= wall_clock());
-            let expired = expired.map(|at| TlsError::Expired { path: files.certificate.clone(), at });
-            // A reload keeps the previous certificate. At startup there is none, and a replica that clients
-            // cannot reach can still vote, so the expiry is only logged.
-            match expired {
-                Some(error) if has_loaded_before.load(Relaxed) => return Err(error),
-                Some(error) => tracing::error!(
+            if let Some(expires) = loaded.expires
+                && expires <= wall_clock()
+            {
+                let error = TlsError::Expired { path: files.certificate.clone(), at: expires };
+                // A failed reload keeps the previous certificate.
+                if has_loaded_before.load(Relaxed) {
+                    return Err(error);
+                }
+                // At startup there is no other certificate, and a replica that clients cannot reach can still
+                // vote, so the expiry is only logged.
+                tracing::error!(
                     target: LOG_TARGET, "{error}: clients will reject it; replace it with a valid certificate"
-                ),
-                None => {}
+                );
             }
             has_loaded_before.store(true, Relaxed);
             Ok(loaded)
@@ -135,6 +138,7 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 fn expiry_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let at = UnixTime::since_unix_epoch(YEAR_10000);
+    // The expiry is checked first, so no algorithms, trust anchors or intermediates are needed.
     match certificate.verify_for_usage(&[], &[], &[], at, KeyUsage::server_auth(), None, None) {
         Err(webpki::Error::CertExpired { not_after, .. }) => {
             Some(UnixMillis::new(not_after.as_secs() * 1000))
