@@ -33,7 +33,8 @@ pub enum CheckScope {
     Target(TargetId, Option<Shard>),
 }
 
-/// Runs all checks that the results of earlier checks allow.
+/// Checks an agent's setup: its state directory, the replicas, whether its key is bound to each target, and
+/// whether it can read each target. Returns one result for each check, and stops early if the replicas fail.
 pub async fn check_agent(
     settings: &FleetSettings,
     scope: &CheckScope,
@@ -117,7 +118,7 @@ fn check_selection(
     results: &mut Vec<CheckResult>,
 ) {
     let next = "compare the name with the targets that `quorate status --details` lists";
-    // Every selected target has a binding result, which is skipped if the target is another owner's.
+    // Each selected target has had a `Binding` check, whose outcome is `Skipped` for another owner's target.
     let is_selected =
         |result: &CheckResult| result.check == CheckKind::Binding && result.outcome != CheckOutcome::Skipped;
     if !results.iter().any(is_selected) {
@@ -158,7 +159,8 @@ impl Binding<'_> {
         if self.owners.as_ref().is_some_and(|owners| !owners.contains(owner)) {
             let detail = format!("belongs to {owner}, whose targets this agent does not serve");
             // A pattern may cover the targets of several owners, each of which runs its own agent.
-            return if !is_bound && matches!(self.scope, CheckScope::Fleet) {
+            let is_left_to_another_agent = !is_bound && matches!(self.scope, CheckScope::Fleet);
+            return if is_left_to_another_agent {
                 CheckResult::passed(CheckKind::Binding, target, detail).with_outcome(CheckOutcome::Skipped)
             } else {
                 failed(
@@ -167,7 +169,9 @@ impl Binding<'_> {
                 )
             };
         }
-        if matches!(self.scope, CheckScope::Target(_, Some(given)) if *given != shard) {
+        if let CheckScope::Target(_, Some(configured_shard)) = self.scope
+            && *configured_shard != shard
+        {
             failed(&format!("the target is in shard {shard}"), "omit --shard")
         } else if is_bound {
             CheckResult::passed(CheckKind::Binding, target, format_args!("key {key} is bound"))
@@ -185,7 +189,10 @@ impl Binding<'_> {
         let mut results = Vec::new();
         for pattern in settings.replicas.fetch_patterns().await.unwrap_or_default() {
             let name = &pattern.names.target;
-            if is_own(&pattern, self.key, self.owners.as_ref()) {
+            let is_bound = is_own(&pattern, self.key, self.owners.as_ref());
+            let has_engine = || listers.iter().any(|lister| lister.serves(&pattern));
+            let serves_owner = self.owners.as_ref().is_none_or(|owners| owners.contains(&pattern.owner));
+            if is_bound {
                 results.push(CheckResult::passed(
                     CheckKind::Binding,
                     name,
@@ -204,9 +211,7 @@ impl Binding<'_> {
                         "see docs/fleets.md",
                     ),
                 });
-            } else if listers.iter().any(|lister| lister.serves(&pattern))
-                && self.owners.as_ref().is_none_or(|owners| owners.contains(&pattern.owner))
-            {
+            } else if has_engine() && serves_owner {
                 let next = format!(
                     "an operator of {} runs `quorate agent enroll --target '{name}' --agent-key FILE.pub`",
                     pattern.owner

@@ -231,8 +231,8 @@ impl AgentContext {
         Ok(written.expect("writing a file does not panic")?)
     }
 
-    /// Saves the two conflicting documents in `proof` and halts every target. A quorum that equivocates about
-    /// one target cannot be trusted for any other.
+    /// Halts every target, and saves `proof`: two conflicting documents that a quorum has signed. Such a
+    /// quorum cannot be trusted for any target. Fails if the proof cannot be saved, but halts even then.
     pub(crate) fn halt_on_contradiction(&self, proof: Equivocation) -> Result<(), AgentError> {
         let mut saved = Ok(());
         self.halt.send_if_modified(|halt| {

@@ -131,6 +131,7 @@ impl EngineLimiter {
             Priority::Normal => None,
         };
         let permit = acquire(&self.permits).await;
+        // The permits are a fixed limit. The concurrency window is a second one, which shrinks on overload.
         let slot = self.window.enter(priority == Priority::Low).await;
         // Honor the engine's latest `Retry-After`.
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -160,18 +161,18 @@ impl EngineLimiter {
 
     /// Halves the concurrency after a 429, and pauses all requests if it has `Retry-After`.
     pub(crate) fn back_off(&self, error: &ActuatorError) {
-        if matches!(error, ActuatorError::EngineRefused { status: StatusCode::TOO_MANY_REQUESTS, .. }) {
-            self.window.shrink();
-        }
-        if let ActuatorError::EngineRefused {
-            status: StatusCode::TOO_MANY_REQUESTS,
-            retry_after: Some(pause),
-            ..
-        } = error
-        {
-            let mut until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let ActuatorError::EngineRefused { status: StatusCode::TOO_MANY_REQUESTS, retry_after, .. } = error
+        else {
+            return;
+        };
+        self.window.shrink();
+        if let Some(retry_after) = retry_after {
+            let mut paused_until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let resume_at = Instant::now() + MAX_RETRY_AFTER.min(*retry_after);
             // A shorter `Retry-After` must not end an earlier pause.
-            *until = (*until).max(Some(Instant::now() + MAX_RETRY_AFTER.min(*pause)));
+            if paused_until.is_none_or(|earlier| earlier < resume_at) {
+                *paused_until = Some(resume_at);
+            }
         }
     }
 }

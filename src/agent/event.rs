@@ -245,6 +245,8 @@ impl fmt::Display for AgentEvent {
     }
 }
 
+/// Writes how many of the cluster's targets the agent serves. `others` counts those that it does not serve,
+/// and `unmatched` has the configured name patterns that match no target.
 fn write_serving_summary(
     f: &mut fmt::Formatter<'_>,
     targets: usize,

@@ -114,10 +114,12 @@ impl FleetAgent {
     ) -> Result<(), AgentError> {
         let context = Arc::clone(self.follower.context());
         let listers = context.listers.get_or_init(|| targets.listers());
-        // Members wait for the agent's own list of their pattern. A simulated agent lists nothing.
+        // From now on, a pattern's member is changed only after the agent has seen it in the engine's list of
+        // objects. An agent that cannot list, or only simulates, skips that check.
         if !listers.is_empty() && !context.is_simulated.load(Relaxed) {
             context.own_lists.start(context.paths.read_missing_members());
         }
+        // This future lists the engines' objects for the replicas, and never completes.
         let listing = Box::pin(report_objects(&context, listers, targets.owners()));
         let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;
         tokio::select! {

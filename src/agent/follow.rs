@@ -67,8 +67,8 @@ struct RejectedHeadSignals {
 type CertifiedHeads = Vec<Certified<Head>>;
 
 impl HeadFollower {
-    /// Creates the task that polls for heads. It resumes from the newest head of each shard that earlier runs
-    /// of the agent saved.
+    /// Creates the task that polls for heads. `marks` has the newest head of each shard that earlier runs of
+    /// the agent accepted, and each shard's state is restored from it and from the saved roster.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         state_dir: AgentStateDir,
@@ -78,7 +78,8 @@ impl HeadFollower {
         context.view.send_modify(|view| {
             for mark in marks {
                 let roster = ShardRoster::load_saved(&context.paths, mark.shard);
-                // Until a new head arrives, the longest saved `stale_after` applies.
+                // `stale_after` is how long a head stays fresh. Until a new head arrives, the longest saved
+                // value applies. `max` prefers any value to `None`.
                 view.stale_after = view.stale_after.max(roster.stale_after());
                 if let Some(head) = mark.head() {
                     update_target_shards(view, &head, context.scope);
@@ -124,7 +125,8 @@ impl HeadFollower {
     /// Builds the long-poll request for heads that are newer than those that the agent has.
     fn build_request(&self) -> HeadPollRequest {
         let view = self.context.view.borrow();
-        // After a restart, a shard has a high-water mark but no head, so its current head is requested again.
+        // After a restart, only the number of each shard's head is known, so its current head is requested
+        // again.
         let with_head = view.shards.iter().filter(|(_, shard_view)| shard_view.head.is_some());
         let shards = match &self.subscription {
             HeadSubscription::Target { target, shard, .. } => {
@@ -132,20 +134,20 @@ impl HeadFollower {
             }
             HeadSubscription::Search(_) | HeadSubscription::All => {
                 // Ask for more shards than are known, so that new ones are found.
-                let count = (view.shards.len() / SHARD_COUNT_GRANULARITY + 1) * SHARD_COUNT_GRANULARITY;
+                let count = (view.shards.len() + 1).next_multiple_of(SHARD_COUNT_GRANULARITY);
                 RequestedShards::First {
                     agent: self.context.key.public().id(),
                     count: u16::try_from(count).unwrap_or(u16::MAX),
                 }
             }
         };
-        HeadPollRequest {
-            shards,
-            after: with_head.map(|(shard, shard_view)| (*shard, shard_view.mark.number)).collect(),
-            // Wait for a third of `stale_after`, so that two responses can be lost before heads become stale.
-            // Wait at least 1 s, so that idle replicas are not polled in a busy loop.
-            wait_seconds: (self.context.stale_after(&view).as_millis() / 3000).max(1),
-        }
+        let known_head_numbers =
+            with_head.map(|(shard, shard_view)| (*shard, shard_view.mark.number)).collect();
+        let stale_after_seconds = self.context.stale_after(&view).as_millis() / 1_000;
+        // Wait for a third of `stale_after`, so that two responses can be lost before heads become stale.
+        // Wait at least 1 s, so that idle replicas are not polled in a busy loop.
+        let wait_seconds = (stale_after_seconds / 3).max(1);
+        HeadPollRequest { shards, after: known_head_numbers, wait_seconds }
     }
 
     /// Polls the replicas for new heads, and returns whether anything changed.
@@ -153,6 +155,7 @@ impl HeadFollower {
         let context = Arc::clone(&self.context);
         let request = Arc::new(self.build_request());
         let subscription = &self.subscription;
+        // The validator notes here what rejected heads reveal: a newer epoch, a conflict or a wrong shard.
         let mut signals = RejectedHeadSignals::default();
         let round = context.replicas.poll_heads(
             &mut self.pending_requests,
@@ -186,21 +189,15 @@ impl HeadFollower {
             return Ok(true);
         }
         if context.replicas.is_key_refused(&round) {
-            // AGENT-13: the key is no longer bound, and another agent may serve the targets by now. Drop the
-            // heads and restart their timers, so that this agent does not roll anything back.
-            let now = context.stopwatch.elapsed();
-            context.view.send_modify(|view| {
-                for shard_view in view.shards.values_mut() {
-                    shard_view.head = None;
-                    shard_view.freshness = HeadFreshnessTracker::start(Some(&shard_view.mark), now);
-                }
-            });
+            // AGENT-13: the key is no longer bound, and another agent may serve the targets by now.
+            self.forget_heads();
         }
         self.emit_round_events(&round).await?;
         if let Some(proof) = signals.contradiction {
             context.halt_on_contradiction(*proof)?;
             return Ok(false);
         }
+        // A single-target agent has polled a shard that lacks its target, so it must search all shards.
         if signals.is_wrong_guess
             && let HeadSubscription::Target { target, shard, .. } = &self.subscription
         {
@@ -216,6 +213,18 @@ impl HeadFollower {
         } else {
             Ok(false)
         }
+    }
+
+    /// Drops every shard's head, so that no plan is applied. It also restarts the timers after which the
+    /// heads count as stale, so that nothing is rolled back either.
+    fn forget_heads(&self) {
+        let now = self.context.stopwatch.elapsed();
+        self.context.view.send_modify(|view| {
+            for shard_view in view.shards.values_mut() {
+                shard_view.head = None;
+                shard_view.freshness = HeadFreshnessTracker::start(Some(&shard_view.mark), now);
+            }
+        });
     }
 
     /// Stores the latest head of each shard, and returns whether there were any. Halts the agent if two heads
@@ -238,55 +247,60 @@ impl HeadFollower {
 
         let has_news = !newest.is_empty();
         for head in newest.into_iter().flatten() {
-            // The roots are saved only once a head verifies, because until then the pinned root may be a
-            // mistake.
-            self.state_dir.save_roots()?;
-            let mark = Arc::new(HeadHighWaterMark::from_head(&head));
-            // In a single-target agent, the worker saves the mark in its state file.
-            if self.context.scope == AgentScope::Many {
-                self.context.paths.save_head(&mark)?;
-            }
-            let now = self.context.stopwatch.elapsed();
-            // Workers are woken once, at the end of the round.
-            self.context.view.send_if_modified(|view| {
-                let have_targets_changed = update_target_shards(view, head.document(), self.context.scope);
-                view.stale_after = head.document().stale_after.or(view.stale_after);
-                let shard_view = view.shards.get(&mark.shard);
-                let mut roster = shard_view.map(|shard_view| shard_view.roster.clone()).unwrap_or_default();
-                // A roster from before the targets changed must be fetched again.
-                roster.is_current &= !have_targets_changed;
-                let mut freshness = shard_view
-                    .map_or(HeadFreshnessTracker::start(None, now), |shard_view| shard_view.freshness);
-                freshness.record_head(&head, now);
-                view.shards
-                    .insert(mark.shard, ShardView { head: Some(Arc::new(head)), mark, freshness, roster });
-                false
-            });
+            self.store_head(head)?;
         }
-
-        // A single-target agent polls only the shard that lists its target.
-        if has_news
-            && let HeadSubscription::Search(target) | HeadSubscription::Target { target, .. } =
-                &self.subscription
-        {
-            let view = self.context.view.borrow();
-            let lists_target = |shard_view: &&ShardView| {
-                shard_view
-                    .head
-                    .as_ref()
-                    .is_some_and(|head| find_head_entry(head.document(), target).is_some())
-            };
-            // AGENT-12: a removed target may return in any shard, so then all shards are searched.
-            self.subscription = match view.shard_of(target).filter(lists_target) {
-                Some(shard_view) => HeadSubscription::Target {
-                    target: target.clone(),
-                    shard: shard_view.mark.shard,
-                    is_guess: false,
-                },
-                None => HeadSubscription::Search(target.clone()),
-            };
+        if has_news {
+            self.subscribe_to_target_shard();
         }
         Ok(has_news)
+    }
+
+    /// Saves a verified head, and makes it its shard's current head in the view that the workers share.
+    fn store_head(&mut self, head: Certified<Head>) -> Result<(), AgentError> {
+        // The roots are saved only once a head verifies, because until then the pinned root may be a mistake.
+        self.state_dir.save_roots()?;
+        let mark = Arc::new(HeadHighWaterMark::from_head(&head));
+        // In a single-target agent, the worker saves the mark in its state file.
+        if self.context.scope == AgentScope::Many {
+            self.context.paths.save_head(&mark)?;
+        }
+        let now = self.context.stopwatch.elapsed();
+        self.context.view.send_if_modified(|view| {
+            let have_targets_changed = update_target_shards(view, head.document(), self.context.scope);
+            view.stale_after = head.document().stale_after.or(view.stale_after);
+            let (mut roster, mut freshness) = match view.shards.get(&mark.shard) {
+                Some(previous) => (previous.roster.clone(), previous.freshness),
+                None => (ShardRoster::default(), HeadFreshnessTracker::start(None, now)),
+            };
+            // The roster lists each target's owner and agent keys, so it must be fetched again.
+            if have_targets_changed {
+                roster.is_current = false;
+            }
+            freshness.record_head(&head, now);
+            view.shards.insert(mark.shard, ShardView { head: Some(Arc::new(head)), mark, freshness, roster });
+            // Do not wake the workers yet. That happens once, at the end of the polling round.
+            false
+        });
+        Ok(())
+    }
+
+    /// Makes a single-target agent poll only the shard whose head lists its target, or all shards if none
+    /// does.
+    fn subscribe_to_target_shard(&mut self) {
+        let target = match &self.subscription {
+            HeadSubscription::Search(target) | HeadSubscription::Target { target, .. } => target.clone(),
+            HeadSubscription::All => return,
+        };
+        let view = self.context.view.borrow();
+        self.subscription = if let Some(shard_view) = view.shard_of(&target)
+            && let Some(head) = &shard_view.head
+            && find_head_entry(head.document(), &target).is_some()
+        {
+            HeadSubscription::Target { target, shard: shard_view.mark.shard, is_guess: false }
+        } else {
+            // AGENT-12: a removed target may return in any shard.
+            HeadSubscription::Search(target)
+        };
     }
 
     /// Switches to the root of the next epoch if one exists, and returns whether it does (rule AGENT-10).
@@ -309,14 +323,19 @@ impl HeadFollower {
         &mut self,
         round: &RequestRoundResult<CertifiedHeads>,
     ) -> Result<(), AgentError> {
-        self.context.add_rejected_head_count(self.context.emit_faults(round).await?);
+        let malicious_responses = self.context.emit_faults(round).await?;
+        self.context.add_rejected_head_count(malicious_responses);
         let answered = round.answered;
         let needed = self.context.replicas.required_responses();
         let previously_answered = self.answered.replace(answered);
         let is_enough = answered >= needed;
-        let was_enough = previously_answered.is_none_or(|reported| reported >= needed);
-        // While enough replicas respond, a change in their number is not worth an event.
-        if is_enough != was_enough || (!is_enough && previously_answered != Some(answered)) {
+        let should_emit = if is_enough {
+            // While enough replicas respond, a change in their number is not worth an event.
+            previously_answered.is_some_and(|previous| previous < needed)
+        } else {
+            previously_answered != Some(answered)
+        };
+        if should_emit {
             self.context.emit(None, AgentEvent::Answers { answered, needed }).await?;
         }
         Ok(())
@@ -332,19 +351,21 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
     let stored_head = |shard: &Shard| Some(view.shards.get(shard)?.head.as_ref()?.document());
     let have_targets_changed =
         stored_head(&head.shard).is_none_or(|before| !listed_targets(before).eq(listed_targets(head)));
-    // AGENT-12: a removed target may return in another shard, whose head can arrive first. It moves here
-    // unless its previous shard has a head that is at least as recent and still lists it.
-    let is_new_in_shard = |target: &&TargetId| match view.target_shards.get(*target) {
-        None => true,
-        Some(shard) => {
-            *shard != head.shard
-                && stored_head(shard)
-                    .is_none_or(|other| other.time < head.time || find_head_entry(other, target).is_none())
+    let is_new_in_shard = |target: &&TargetId| {
+        let Some(recorded_shard) = view.target_shards.get(*target) else { return true };
+        if *recorded_shard == head.shard {
+            return false;
         }
+        // AGENT-12: a removed target may return in another shard, whose head can arrive first. The target
+        // moves here unless its recorded shard has an equally recent or newer head that still lists it.
+        let stays_in_recorded_shard = stored_head(recorded_shard)
+            .is_some_and(|other| other.time >= head.time && find_head_entry(other, target).is_some());
+        !stays_in_recorded_shard
     };
     let added: Vec<_> =
         listed_targets(head).filter(is_new_in_shard).map(|target| (target.clone(), head.shard)).collect();
     if have_targets_changed || !added.is_empty() {
+        // A new revision makes the supervisor start workers for new targets.
         view.revision += 1;
     }
     view.target_shards.extend(added);
@@ -388,12 +409,13 @@ impl HeadResponseValidator<'_> {
                 ));
             }
         };
+        // The mark identifies the newest head of this shard that the agent has accepted.
         let mark = self.high_water_mark(trust.shard);
         let admitted = admit_head(trust, mark, &envelope).or_else(|refusal| {
-            // AGENT-12: an earlier head of this shard listed the target, so it has been removed. The head is
-            // still valid.
-            let is_removed = matches!(refusal, HeadRefusal::NotNamed(_)) && mark.is_some();
-            if is_removed {
+            // AGENT-12: if this head lacks the target, but an earlier one listed it, then the target has been
+            // removed, and the head is still valid.
+            let lacks_target = matches!(refusal, HeadRefusal::NotNamed(_));
+            if lacks_target && mark.is_some() {
                 check_high_water_mark(mark, verify_head(&trust.roots, &envelope)?)
             } else {
                 Err(refusal)
@@ -403,6 +425,7 @@ impl HeadResponseValidator<'_> {
             Ok(head) if head.document().number > self.current_request.known_head_number(trust.shard) => {
                 return HeadValidation::Admitted(vec![head]);
             }
+            // The head is the same as the agent's, or older.
             Ok(head) => head.document().number,
             Err(HeadRefusal::GoneBack { got: received, .. }) => received,
             Err(HeadRefusal::NotNamed(_)) if is_guess => {
@@ -411,8 +434,8 @@ impl HeadResponseValidator<'_> {
             }
             Err(refusal) => return self.reject_head(refusal),
         };
-        // The head is not new to the agent. That is a fault only if it was already old when the request was
-        // sent.
+        // An old head is a fault only if the agent already had it when it sent the request. The response may
+        // be to the request of an earlier round (`original_request`).
         let requested_after = self.original_request.known_head_number(trust.shard);
         if received > requested_after {
             HeadValidation::NoNews
@@ -451,10 +474,12 @@ impl HeadResponseValidator<'_> {
                 Ok(_) | Err(HeadRefusal::GoneBack { .. }) => {}
                 Err(refusal) => return self.reject_head(refusal),
             }
-            // An equal number is not a fault, because replicas of the first release always send all heads.
-            if number < self.original_request.known_head_number(shard) {
-                result_without_news =
-                    classify_as_outdated_head(number, self.original_request.known_head_number(shard));
+            // A head is outdated if the agent had a newer one when it sent the request, which may have been
+            // in an earlier round. An equal one is no fault: replicas of the first release always send all
+            // heads.
+            let known_when_sent = self.original_request.known_head_number(shard);
+            if number < known_when_sent {
+                result_without_news = classify_as_outdated_head(number, known_when_sent);
             }
         }
         if new_heads.is_empty() { result_without_news } else { HeadValidation::Admitted(new_heads) }

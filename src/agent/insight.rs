@@ -98,6 +98,8 @@ impl AgentStatusHandle {
         self.lock_targets().remove(target);
     }
 
+    /// Updates the target's status with the plan, idle reason or error in `event`. Other events change
+    /// nothing.
     pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
         let mut targets = self.lock_targets();
         let (target_status, _) = targets.entry(target.clone()).or_default();
@@ -140,6 +142,7 @@ impl AgentStatusHandle {
         }
         for (engine, status) in &engines {
             let Some(failure) = error_if_down(status) else { continue };
+            // `target` is set only in an agent that serves a single target.
             reasons.push(match target {
                 Some(_) => format!("the target cannot be read or changed: {failure}"),
                 None => format!("no target of {engine} can be read or changed: {failure}"),

@@ -76,8 +76,10 @@ impl EngineLister {
         self.client.check_permission(objects, namespace).await
     }
 
-    /// Lists the objects of the kind of the pattern with this name. The error says why the list would be incomplete.
+    /// Lists all of the engine's objects of the kind that `pattern` covers, such as all DAGs. Fails if the
+    /// list would be incomplete.
     pub async fn list(&self, pattern: &str) -> Result<Objects, ListingError> {
+        // `base` is the start of the targets' names, such as `airflow/dag`.
         let (base, namespace) = listing_scope(pattern, self.engine());
         let scope = DiscoveryScope {
             prefix: base.split('/').next().unwrap_or_default().to_owned(),

@@ -51,14 +51,13 @@ pub(crate) async fn list_objects(
     listed.map_err(|_| ListingError::Timeout { seconds: LISTING_TIMEOUT.as_secs() })?
 }
 
-/// Sends lists until the future is dropped. `owners` are those in the agent's configuration.
+/// Periodically lists the objects in each engine and sends the lists to the replicas, until the future is
+/// dropped. `owners` are those in the agent's configuration.
 pub(crate) async fn report_objects(
     context: &AgentContext,
     listers: &[EngineLister],
     owners: Option<BTreeSet<String>>,
 ) -> ! {
-    // One reporter for each engine, and one (`None`) that warns about patterns that no engine serves.
-    let engines = (0..listers.len()).map(Some).chain([None]);
     let reporter = |engine| ObjectReporter {
         context,
         listers,
@@ -67,8 +66,15 @@ pub(crate) async fn report_objects(
         errors: BTreeMap::new(),
         patterns: Vec::new(),
     };
-    // One engine that hangs must not delay the lists of others.
-    select_all(engines.map(|engine| Box::pin(reporter(engine).run()))).await.0
+    // Each engine has its own reporter, so that one that hangs does not delay the others.
+    let mut tasks = Vec::new();
+    for index in 0..listers.len() {
+        tasks.push(Box::pin(reporter(Some(index)).run()));
+    }
+    // A reporter without an engine warns about the patterns that no engine serves.
+    tasks.push(Box::pin(reporter(None).run()));
+    let (never, ..) = select_all(tasks).await;
+    never
 }
 
 struct ObjectReporter<'a> {
@@ -93,7 +99,9 @@ impl ObjectReporter<'_> {
         }
     }
 
-    /// Sends one list for each of the engine's patterns. Returns `None` if the next round should start early.
+    /// Lists the engine's objects for each pattern that this agent serves, and sends the lists to the
+    /// replicas. Returns `None` if the caller should retry early, because the patterns are unknown or a list
+    /// was not accepted.
     async fn send_lists(&mut self) -> Option<()> {
         let context = self.context;
         let targets = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
@@ -110,6 +118,7 @@ impl ObjectReporter<'_> {
 
         let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
         let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
+        // Group the patterns by engine, kind of object and namespace, so that each group needs one listing.
         let mut by_scope: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
         for pattern in all_patterns.iter().filter(is_own) {
             let engine = self.listers.iter().position(|lister| lister.serves(pattern));
@@ -139,8 +148,9 @@ impl ObjectReporter<'_> {
             self.log_new_error(&list.pattern, list.error).await;
             are_all_sent &= is_sent;
         }
-        // An outage must not make the agent list its engine more often.
-        (are_all_sent || !is_connected).then_some(())
+        // An outage of the replicas must not make the agent list its engine more often.
+        let should_retry_early = is_connected && !are_all_sent;
+        if should_retry_early { None } else { Some(()) }
     }
 
     /// Warns about a pattern's listing error unless it is the same as last time. `None` means that the
@@ -157,7 +167,8 @@ impl ObjectReporter<'_> {
     }
 }
 
-/// Lists an engine once for patterns that share a listing. Returns each one's list, and whether it was sent.
+/// Lists the engine's objects, compares them with each pattern's members, and sends the results to the
+/// replicas. Returns each pattern's result, and whether enough replicas accepted it.
 async fn list_and_send(
     context: &AgentContext,
     lister: &EngineLister,
@@ -165,6 +176,7 @@ async fn list_and_send(
     all_patterns: &[ServedPattern],
     known: &KnownTargets,
 ) -> Vec<(ObjectList, bool)> {
+    // All of `patterns` cover the same kind of object in the same namespace, so one listing serves them all.
     let listing = list_objects(std::slice::from_ref(lister), patterns[0]).await;
     let cluster = context.view.borrow().roots.newest_root().committee().cluster();
     let mut lists = Vec::new();

@@ -52,13 +52,14 @@ impl Observations {
         if is_readable && latest.has_error_in(target, FailedStep::Read) {
             latest.errors.remove(target);
         }
-        let previous = latest.all.insert(target.clone(), observation);
-        let is_same = |previous: TargetObservation| {
-            previous.seq == observation.seq && previous.found == observation.found
+        let is_news = match latest.all.insert(target.clone(), observation) {
+            None => true,
+            // `Served` only shows that the target has an agent. It follows a plan, whose receipt reports the
+            // change.
+            Some(_) if observation.found == TargetReadResult::Served => false,
+            Some(previous) => previous.seq != observation.seq || previous.found != observation.found,
         };
-        // `Served` is recorded after a plan, whose receipt already reports the change.
-        if previous.is_none_or(|previous| !is_same(previous) && observation.found != TargetReadResult::Served)
-        {
+        if is_news {
             latest.unsent.insert(target.clone());
             self.changed.notify_one();
         }

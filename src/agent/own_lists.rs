@@ -39,6 +39,7 @@ impl OwnLists {
         now: Millis,
     ) -> Option<MissingMembers> {
         let mut attempts = self.lock();
+        // Nothing is tracked in an agent that does not list its engines.
         let Attempts { times, missing } = attempts.as_mut()?;
         times.insert(pattern.to_owned(), now);
         // A failed or empty list does not show that any member is gone, so the earlier result stays.

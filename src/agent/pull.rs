@@ -30,6 +30,7 @@ use tokio::{
     task::JoinSet,
 };
 
+pub(crate) use self::receipts::ReceiptRound;
 use crate::fault::{ResponseFault, ResponseFaultKind};
 use quorate_api::{Heads, Plans};
 use quorate_client::{
@@ -96,6 +97,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
+    /// Creates the replicas' endpoints for each kind of request. A breaker's `at_once` limits its concurrent
+    /// requests. Without `has_separate_breakers`, plans and receipts share the circuit breakers of heads.
     fn new(addresses: &[Arc<str>], has_separate_breakers: bool) -> Self {
         let limits = breaker_limits(addresses.len());
         let create = |at_once| {
@@ -106,7 +109,8 @@ impl Endpoints {
             Vec::from_iter(addresses.iter().map(endpoint))
         };
         let heads = create(limits.at_once);
-        // Allow twice as many requests as permits, because slower replicas are still responding to earlier ones.
+        // A request for a document is done once the fastest replicas have responded. Slower ones are then
+        // still busy with it, so each replica is allowed twice the number of concurrent documents.
         let for_documents = || {
             if has_separate_breakers { create(2 * MAX_CONCURRENT_DOCUMENTS) } else { heads.clone() }
         };
@@ -221,31 +225,32 @@ impl HeadPollRequest {
 
     /// Returns the path with its query, the headers and the response limits of this request.
     fn to_http_request(&self) -> (String, HeaderMap, ResponseLimits) {
-        let (query, headers, max_heads) = match &self.shards {
-            RequestedShards::Of { target, shard } => (
-                format!("shard={shard}&after={}&", self.known_head_number(*shard)),
-                vec![(TARGET_HEADER, target.to_string())],
-                1,
-            ),
+        let wait = self.wait_seconds;
+        let mut headers = HeaderMap::new();
+        let mut add_header = |name: &'static str, value: String| {
+            let value = HeaderValue::try_from(value).expect("names and numbers are ASCII");
+            headers.append(HeaderName::from_static(name), value);
+        };
+        let (path, max_heads) = match &self.shards {
+            RequestedShards::Of { target, shard } => {
+                add_header(TARGET_HEADER, target.to_string());
+                let after = self.known_head_number(*shard);
+                (format!("/v1/heads?shard={shard}&after={after}&wait={wait}"), 1)
+            }
             RequestedShards::First { agent, count } => {
-                // The header lists the known head number of each shard, in order.
-                let after: Vec<String> =
+                let known_numbers: Vec<String> =
                     (0..*count).map(|shard| self.known_head_number(Shard::new(shard)).to_string()).collect();
-                let headers = vec![(AGENT_HEADER, agent.to_string()), (HEADS_HEADER, after.join(","))];
-                (String::new(), headers, usize::from(*count))
+                add_header(AGENT_HEADER, agent.to_string());
+                add_header(HEADS_HEADER, known_numbers.join(","));
+                (format!("/v1/heads?wait={wait}"), usize::from(*count))
             }
         };
-        let rules = (RULES_HEADER, Rules::NEWEST.number().to_string());
-        let headers = headers.into_iter().chain([rules]).map(|(name, value)| {
-            (
-                HeaderName::from_static(name),
-                HeaderValue::try_from(value).expect("names and numbers are ASCII"),
-            )
-        });
-        let timeout = Duration::from_secs(self.wait_seconds) + RESPONSE_TIMEOUT;
+        add_header(RULES_HEADER, Rules::NEWEST.number().to_string());
+
+        let timeout = Duration::from_secs(wait) + RESPONSE_TIMEOUT;
         // The extra envelope allows for the JSON around the heads.
         let limits = ResponseLimits { timeout, body_bytes: (max_heads + 1) * MAX_ENVELOPE_BYTES };
-        (format!("/v1/heads?{query}wait={}", self.wait_seconds), headers.collect(), limits)
+        (path, headers, limits)
     }
 }
 
@@ -323,12 +328,13 @@ impl AgentReplicaClient {
     }
 
     fn with_addresses(client: HttpClient, addresses: &[Arc<str>], needed: usize) -> Self {
-        let endpoints = watch::Sender::new(Arc::new(Endpoints::new(addresses, false)));
+        let has_separate_breakers = false;
+        let endpoints = watch::Sender::new(Arc::new(Endpoints::new(addresses, has_separate_breakers)));
         Self {
             client: client.direct(),
             endpoints,
             is_from_root: false,
-            has_separate_breakers: false,
+            has_separate_breakers,
             plan_permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize),
             receipt_permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize),
             needed: needed.into(),
@@ -450,7 +456,9 @@ impl AgentReplicaClient {
             }
         };
         let round = Round::ask(self.endpoints().heads.iter().map(probe));
-        round.gather(|_| None).await.into_iter().flatten().collect()
+        // No partial result ends the round early, so it waits for every replica.
+        let responses = round.gather(|_| None).await;
+        responses.into_iter().flatten().collect()
     }
 
     /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have responded, or all replicas
@@ -495,11 +503,13 @@ impl AgentReplicaClient {
                     round.answered += 1;
                     round.accepted.push(head);
                 }
-                // This response belongs to an earlier round, so send the current round's request now.
+                // This replica has answered the request of an earlier round, so ask it again before it
+                // counts.
                 Ok(HeadValidation::NoNews) if request.after != current_request.after => {
                     self.send_head_request(pending, &peer, current_request);
                 }
                 Ok(HeadValidation::NoNews) => round.answered += 1,
+                // A replica that lags behind is reported, but its response still counts.
                 Ok(HeadValidation::Old(fault)) => {
                     round.answered += 1;
                     round.faults.push((replica, fault));

@@ -27,12 +27,14 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The number of errors that are reported at a time. An engine's outage fails thousands of targets in the same way.
 const MAX_SENT_ERRORS: usize = 8 * MAX_REPORTED_ERRORS;
 
-/// Sends changed states and new errors at once, and all of them periodically, until the future is dropped.
+/// Reports the targets' states and errors to the replicas, until the future is dropped. Changes are sent at
+/// once, and a full report is sent periodically.
 pub(crate) async fn report_states(context: &AgentContext) -> ! {
     let observations = &context.observations;
     let period = || Duration::from_millis(context.observation_interval(&context.view.borrow()).as_millis());
     let mut full_report_at = Instant::now();
     loop {
+        // Wait for a change, or until the next full report is due.
         drop(tokio::time::timeout_at(full_report_at, observations.changed.notified()).await);
         // Wait briefly to batch changes, which often arrive together.
         tokio::time::sleep(MIN_POLL_INTERVAL).await;
@@ -65,13 +67,19 @@ pub(crate) async fn report_states(context: &AgentContext) -> ! {
     }
 }
 
-/// Sends the errors that still apply, those of changes first. A lost report is made up for by the next one.
+/// Sends the engine errors that still apply to the replicas, up to a limit. Failed changes come before failed
+/// reads. It does not wait or retry, because the next report repeats the errors.
 fn send_errors(context: &AgentContext) {
     let cluster = context.view.borrow().roots.newest_root().committee().cluster();
     let observations = context.observations.lock();
-    let of_step = |wanted| observations.errors.iter().filter(move |(_, (step, _))| *step == wanted);
-    let errors = of_step(FailedStep::Change).chain(of_step(FailedStep::Read)).take(MAX_SENT_ERRORS);
-    let errors = Vec::from_iter(errors.map(|(target, (_, error))| (target.clone(), error.clone())));
+    let mut errors = Vec::new();
+    for wanted_step in [FailedStep::Change, FailedStep::Read] {
+        for (target, (step, error)) in &observations.errors {
+            if *step == wanted_step && errors.len() < MAX_SENT_ERRORS {
+                errors.push((target.clone(), error.clone()));
+            }
+        }
+    }
     drop(observations);
     for batch in errors.chunks(MAX_REPORTED_ERRORS) {
         let report =

@@ -43,8 +43,9 @@ pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentE
             // The backoff grows linearly, up to a limit.
             tokio::time::sleep(MIN_POLL_INTERVAL * task.failures.min(FAILURES_BEFORE_WARNING)).await;
         } else {
-            // Wake up even without a new head. If heads have no roster digest, only the roster shows a new
-            // `stale_after`, which must be known before the next head is due.
+            // Wait for a new head, but at most a third of `stale_after` (how long a head stays fresh). Under
+            // old rules, only the roster shows a change to that setting, and it must be seen before heads go
+            // stale.
             let wait = Duration::from_millis(context.stale_after(&rounds.borrow()).as_millis() / 3)
                 .max(MIN_POLL_INTERVAL);
             drop(tokio::time::timeout(wait, rounds.changed()).await);
@@ -74,24 +75,30 @@ struct RosterTask<'a> {
 }
 
 impl RosterTask<'_> {
-    /// Returns the shards whose roster does not match their head, or is next to be fetched again.
+    /// Returns the shards whose roster (their targets' owners and agent keys) must be fetched now.
     fn shards_to_fetch(&self, view: &AgentView) -> Vec<DueRoster> {
         let heads = || {
             view.shards.iter().filter_map(|(shard, shard_view)| {
                 Some((*shard, shard_view, shard_view.head.as_ref()?.document()))
             })
         };
-        // Before rules version 3, heads do not reflect changes of keys or owners, so their rosters are
-        // refetched round-robin.
-        let refetch_interval = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
-        let is_refetch_due = self.fetched.values().all(|at| at.elapsed() >= refetch_interval);
-        let without_digest = heads().filter(|(_, _, head)| head.roster.is_none()).map(|(shard, ..)| shard);
-        let least_recent =
-            if is_refetch_due { without_digest.min_by_key(|shard| self.fetched.get(shard)) } else { None };
+        // Before rules version 3, a head has no roster digest, so it does not show a change of keys or
+        // owners. Such rosters are polled instead: one every third of `stale_after`, the least recently
+        // fetched first.
+        let poll_interval = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
+        let has_fetched_recently =
+            self.fetched.values().any(|fetched_at| fetched_at.elapsed() < poll_interval);
+        let shard_to_poll = if has_fetched_recently {
+            None
+        } else {
+            let without_digest =
+                heads().filter(|(_, _, head)| head.roster.is_none()).map(|(shard, ..)| shard);
+            without_digest.min_by_key(|shard| self.fetched.get(shard))
+        };
 
         let mut due = Vec::new();
         for (shard, shard_view, head) in heads() {
-            if !shard_view.is_roster_confirmed() || least_recent == Some(shard) {
+            if !shard_view.is_roster_confirmed() || shard_to_poll == Some(shard) {
                 let targets = head.targets.iter().map(|entry| entry.target.clone()).collect();
                 due.push(DueRoster { shard, digest: head.roster, targets });
             }
@@ -99,8 +106,9 @@ impl RosterTask<'_> {
         due
     }
 
-    /// Fetches, saves and publishes the roster of a shard whose head lists `targets`. Returns whether that
-    /// succeeded.
+    /// Fetches a shard's roster (its targets' owners and agent keys), saves it, and shares it with the
+    /// workers. `digest` and `targets` come from the shard's head. Returns false if the replicas did not
+    /// confirm the roster.
     async fn fetch(
         &mut self,
         shard: Shard,
@@ -117,6 +125,7 @@ impl RosterTask<'_> {
             .get(&shard)
             .map(|shard_view| shard_view.roster.clone())
             .unwrap_or_default();
+        // Replicas that served a roster before, and now lack the route, have been downgraded.
         self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && previous.roster.is_some();
         let roster = match fetched {
             // A roster that lacks one of the head's targets does not belong to that head.
@@ -149,7 +158,10 @@ impl RosterTask<'_> {
                 view.stale_after = roster.stale_after().or(view.stale_after);
             }
             shard_view.roster = roster;
-            view.revision += u64::from(has_news);
+            // A new revision makes the supervisor reconsider which targets to serve.
+            if has_news {
+                view.revision += 1;
+            }
             has_news
         });
         Ok(true)

@@ -79,12 +79,13 @@ impl<A: Actuator + 'static> Agent<A> {
             clock_tolerance,
             envelopes_dir,
         };
-        let common = Arc::new(AgentContext::new(settings, &directory));
-        let wanted = HeadSubscription::Target { target: target.clone(), shard, is_guess: false };
-        let follower = HeadFollower::new(Arc::clone(&common), directory, wanted, state.head().cloned());
-        let grant = TargetAuthorization::OneTarget { owners: common.paths.read_owners()? };
+        let context = Arc::new(AgentContext::new(settings, &directory));
+        let subscription = HeadSubscription::Target { target: target.clone(), shard, is_guess: false };
+        let follower =
+            HeadFollower::new(Arc::clone(&context), directory, subscription, state.head().cloned());
+        let grant = TargetAuthorization::OneTarget { owners: context.paths.read_owners()? };
         let worker = TargetWorker::new(
-            common,
+            context,
             target.clone(),
             grant,
             state,
@@ -125,10 +126,10 @@ impl<A: Actuator + 'static> Agent<A> {
     /// conflicting documents fails this way at every start.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
-        let common = follower.context();
-        let replicas = common.replicas.len();
-        let needed = common.replicas.required_responses();
-        common.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
+        let context = follower.context();
+        let replicas = context.replicas.len();
+        let needed = context.replicas.required_responses();
+        context.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
         // The first call starts the only worker, and later calls start none.
         let workers_for = |_| Ok((Vec::from_iter(worker.take()), Vec::new()));

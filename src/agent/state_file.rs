@@ -282,8 +282,7 @@ impl StatePaths {
         target_file_path(&self.0, target, STATE_FILE_NAME)
     }
 
-    /// Reads the state of a fleet's target. A new state continues the receipt counters of the retired members, because
-    /// the replicas may still have the counter of one that returns.
+    /// Reads a target's saved state in a multi-target agent, or returns a new state if there is none.
     pub(crate) fn read_target_state(
         &self,
         roots: &Roots,
@@ -291,14 +290,16 @@ impl StatePaths {
     ) -> Result<AgentState, StateFileError> {
         let mut state = read_state(&self.target_state_path(target), roots, target)?;
         let has_no_receipts = state.receipt_counter() == 0;
+        // The target may be a pattern's member that was retired and has returned. The replicas may still have
+        // its old receipt counter, so continue after the highest counter of any retired member.
         if has_no_receipts {
             state.skip_receipt_counters(self.read_retired_counter()?);
         }
         Ok(state)
     }
 
-    /// Deletes the state of a member that was retired. If it returns, it has no plan (FOLD-F9), and the high-water marks
-    /// in `heads/` keep out the heads that name its earlier plans.
+    /// Deletes the state file of a target that has left its pattern. That is safe: a member that returns has
+    /// no plan (FOLD-F9), and the agent rejects the older heads that name its earlier plans.
     pub(crate) fn delete_member_state(&self, roots: &Roots, member: &TargetId) -> Result<(), StateFileError> {
         let path = self.target_state_path(member);
         let counter = read_state(&path, roots, member)?.receipt_counter();
@@ -416,8 +417,9 @@ pub(crate) fn write_checksummed(path: &Path, body: &[u8]) -> Result<(), StateFil
     replace_file(path, &bytes).map_err(|source| StateFileError::Write { path: path.to_owned(), source })
 }
 
-/// Loads the saved chain of roots. The pinned root must either be in the chain, or be a later root of the
-/// same cluster, which is then appended and may leave a gap. Any other root replaces a chain of one.
+/// Returns the chain of roots to trust: the saved chain, reconciled with `pinned`, the root that the operator
+/// passed to the agent. Fails if the file is invalid, or the agent has followed a chain that contradicts
+/// `pinned`.
 fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
     let path = directory.join(ROOTS_FILE_NAME);
     let refused = |error: String| StateFileError::Roots { path: path.clone(), error };
@@ -435,10 +437,11 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     let is_pinned = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
     for next in envelopes {
         let Err(error) = roots.append_successor(&next) else { continue };
-        // A root that is no successor may have been pinned by an earlier run, which left a gap.
+        // This root is not signed as the successor of the previous one. That is valid only if an operator
+        // pinned it in an earlier run, and so skipped some epochs.
         let once_pinned = VerifiedRoot::verify_pinned(&next).ok().filter(|root| is_later(root, &roots));
         let once_pinned = once_pinned.ok_or_else(|| refused(error.to_string()))?;
-        // Nothing proves a root after a gap, so it must not overrule the one that is pinned now.
+        // No signatures link that root to the chain, so it must not overrule the one that is pinned now.
         if roots.iter().any(is_pinned) {
             break;
         }
@@ -454,7 +457,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
         return Ok(roots);
     }
     if roots.earlier_roots().is_empty() {
-        // The agent has adopted no root, so a new pin contradicts nothing.
+        // The only saved root is an earlier pin, which the operator may replace.
         return Ok(Roots::new(pinned.clone()));
     }
     Err(refused("the pinned root (--root or `root_file`) is not among the roots in this file".to_owned()))

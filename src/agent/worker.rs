@@ -200,6 +200,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.context.save_target_state(&self.trust.target, &self.state).await
     }
 
+    /// Returns the inputs whose change invalidates a step in progress: the target's entry in `head`, and
+    /// whether the heads are stale.
     fn decision_basis(
         &self,
         head: Option<&Certified<Head>>,
@@ -258,6 +260,7 @@ impl<A: Actuator> TargetWorker<A> {
             // A notification has no state to read. If the agent is killed while sending one, it sends it
             // again after a restart.
             let was_sent = self.last_emitted.notice == Some(plan.digest());
+            // So it reads as the plan's desired state once it was sent, and as the starting state until then.
             return Ok(Some(if was_sent { document.desired } else { document.preconditions.state }));
         }
         match Box::pin(self.actuator.read(plan.document())).await {

@@ -120,16 +120,18 @@ fn pool_size(plan: &Plan, state: DesiredState) -> Result<u32, ActuatorError> {
 }
 
 impl Actuator for KedaActuator {
-    /// Returns the stored size. If there is none yet, it stores and returns the target's initial size.
+    /// Returns the stored size. If there is none yet, it stores and returns the target's initial size, or
+    /// fails if a plan may have changed that size.
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         let initial = pool_size(plan, plan.preconditions.state)?;
         if let Some(slots) = self.load().await? {
             return Ok(DesiredState::Slots { slots });
         }
-        // After any plan, the initial size is outdated, and KEDA would scale the workload back to it. A probe
-        // is only a placeholder for a periodic read, so its expiry does not count.
-        let is_probe = plan.seq == CycleNumber::ZERO;
-        let has_had_plans = plan.prev != Digest::ZERO || (!is_probe && plan.expires_at < wall_clock());
+        let has_earlier_plan = plan.prev != Digest::ZERO;
+        // A periodic read passes a placeholder plan with the number 0, whose expiry means nothing.
+        let is_real_plan = plan.seq != CycleNumber::ZERO;
+        let has_had_plans = has_earlier_plan || (is_real_plan && plan.expires_at < wall_clock());
+        // After any plan, the initial size is outdated, and KEDA would scale the workload back to it.
         if has_had_plans {
             let problem = format!(
                 "the target has had plans, so its size is unknown; write its current number of replicas to {}",
@@ -160,6 +162,7 @@ impl Actuator for KedaActuator {
         self.store(size).await
     }
 
+    /// Returns whether KEDA has fetched the newest size. Fails if that takes longer than `FETCH_TIMEOUT`.
     async fn has_delivered(&self) -> Result<bool, ActuatorError> {
         match self.access_file(unfetched_for).await? {
             // No size is waiting for KEDA to fetch it.

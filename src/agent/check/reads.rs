@@ -34,7 +34,8 @@ pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>
     let mut failures_by_engine = BTreeMap::<String, watch::Sender<u32>>::new();
     for read in reads {
         let failures = failures_by_engine.entry(read.engine.name().to_owned()).or_default().clone();
-        // The actuator is returned because Airflow reads lists only while enough actuators share them.
+        // Return the actuator to keep it alive until all reads are done. Airflow's actuators use one list
+        // request instead of many single reads only while enough of them exist.
         tasks.spawn(async move { (read.check(&failures).await, read.actuator) });
     }
     let mut results: Vec<CheckResult> =
@@ -44,6 +45,33 @@ pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>
 }
 
 impl<A: Actuator> TargetRead<A> {
+    /// Waits for a permit, reads the target, and updates `failures`, the count of its engine's consecutive
+    /// failures. Returns `None` without reading if that count reaches the limit first.
+    async fn read_unless_engine_is_down(
+        &self,
+        failures: &watch::Sender<u32>,
+    ) -> Option<Result<(), ActuatorError>> {
+        let Self { actuator, engine, probe } = self;
+        let mut count = failures.subscribe();
+        let limit_reached = async { drop(count.wait_for(|count| *count >= MAX_ENGINE_FAILURES).await) };
+        let _permit = tokio::select! {
+            biased;
+            () = limit_reached => return None,
+            permit = engine.acquire_for_check() => permit,
+        };
+        let read = actuator.read(probe).await;
+        let engine_failure = read.as_ref().err().filter(|error| is_engine_failure(error));
+        if let Some(error) = engine_failure {
+            engine.back_off(error);
+        }
+        failures.send_if_modified(|count| {
+            *count = if engine_failure.is_some() { *count + 1 } else { 0 };
+            // Wake the waiting targets only at the limit, because there can be thousands of them.
+            *count >= MAX_ENGINE_FAILURES
+        });
+        Some(read.map(drop))
+    }
+
     /// Reads the target, and tries a change as a dry run if its actuator can. `failures` counts the
     /// consecutive failures of its engine.
     async fn check(&self, failures: &watch::Sender<u32>) -> CheckResult {
@@ -58,33 +86,19 @@ impl<A: Actuator> TargetRead<A> {
             Some(Err(error)) => Err(error),
             // No list of the engine's targets has this one, so read it by itself.
             Some(Ok(_)) | None => {
-                let mut count = failures.subscribe();
-                let has_given_up =
-                    async { drop(count.wait_for(|count| *count >= MAX_ENGINE_FAILURES).await) };
-                let _permit = tokio::select! {
-                    biased;
-                    () = has_given_up => {
-                        let detail = format!("not read, because engine {} failed {MAX_ENGINE_FAILURES} times in a row", engine.name());
-                        let next = "fix the engine's other failures, then run the check again";
-                        return CheckResult::failed(CheckKind::Read, &probe.target, detail, next);
-                    }
-                    permit = engine.acquire_for_check() => permit,
+                let Some(read) = self.read_unless_engine_is_down(failures).await else {
+                    let detail = format!(
+                        "not read, because engine {} failed {MAX_ENGINE_FAILURES} times in a row",
+                        engine.name()
+                    );
+                    let next = "fix the engine's other failures, then run the check again";
+                    return CheckResult::failed(CheckKind::Read, &probe.target, detail, next);
                 };
-                let read = actuator.read(probe).await;
-                let engine_failure = read.as_ref().err().filter(|error| is_engine_failure(error));
-                if let Some(error) = engine_failure {
-                    engine.back_off(error);
-                }
-                // Wake the waiting targets only at the limit, because there can be thousands of them.
-                failures.send_if_modified(|count| {
-                    *count = if engine_failure.is_some() { *count + 1 } else { 0 };
-                    *count >= MAX_ENGINE_FAILURES
-                });
-                read.map(drop)
+                read
             }
         };
 
-        let read = match read {
+        let access = match read {
             // Only atomic actuators have a dry run, so the others need not wait for a permit.
             Ok(()) if actuator.is_atomic() => {
                 let _permit = engine.acquire_for_check().await;
@@ -92,8 +106,9 @@ impl<A: Actuator> TargetRead<A> {
             }
             other => other,
         };
-
-        match read.and(actuator.has_delivered().await) {
+        // This fails if the engine (KEDA) has not fetched an earlier change in time.
+        let delivery = actuator.has_delivered().await;
+        match access.and(delivery) {
             Ok(_) => passed(&format!("readable through {}", engine.name())),
             Err(error) => {
                 let text = error_chain(&error);

@@ -250,33 +250,31 @@ impl TargetSelector {
         self.ids.iter().any(|id| may_overlap(pattern, &id.to_string().replace('{', "*")))
     }
 
-    /// Checks that each target name pattern defines every `{target.NAME}` in `placeholders`. An actuator for
-    /// several targets must use such a placeholder or be `suits_any_target` (for example by using
-    /// `{target}`), or it would apply all of their plans to the same resource.
+    /// Checks that an actuator's settings fit the selected targets. `placeholders` has the `NAME` of each
+    /// `{target.NAME}` in those settings, and every name pattern must define it. `suits_any_target` is true
+    /// if the settings distinguish targets in another way, such as with `{target}`.
     fn check_placeholders(
         &self,
         placeholders: &[&str],
         suits_any_target: bool,
     ) -> Result<(), PlaceholderError> {
-        for (id, placeholder) in
-            self.ids.iter().flat_map(|id| placeholders.iter().map(move |placeholder| (id, placeholder)))
-        {
-            if !id.has_placeholder(placeholder) {
-                return Err(PlaceholderError::Undefined {
-                    name: (*placeholder).to_owned(),
-                    pattern: id.clone(),
-                });
+        for pattern in &self.ids {
+            if let Some(&name) = placeholders.iter().find(|name| !pattern.has_placeholder(name)) {
+                return Err(PlaceholderError::Undefined { name: name.to_owned(), pattern: pattern.clone() });
             }
         }
+        // If the settings were the same for several targets, all of their plans would change one resource.
+        let differs_by_target = suits_any_target || !placeholders.is_empty();
         let is_single_target = matches!(&self.ids[..], [id] if id.literal_target().is_some());
-        if is_single_target || suits_any_target || !placeholders.is_empty() {
+        if is_single_target || differs_by_target {
             return Ok(());
         }
         Err(PlaceholderError::SharedResource)
     }
 }
 
-/// Checks a `kubernetes` key as far as possible without a target.
+/// Checks that the `kubernetes` setting of a target table is a valid object name, with a sample value in
+/// place of each placeholder. `has_cluster` is whether the engine has the settings to connect to Kubernetes.
 fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), KubernetesKeyError> {
     if !has_cluster {
         return Err(KubernetesKeyError::NoCluster);
@@ -364,16 +362,11 @@ impl AgentFileValidator<'_> {
         };
 
         let mut logins = Vec::new();
-        logins.extend(
-            prefect
-                .map(|text| self.validate_login(EngineKind::Prefect, text, header_file.is_some()))
-                .transpose()?,
-        );
-        logins.extend(
-            dagster
-                .map(|text| self.validate_login(EngineKind::Dagster, text, header_file.is_some()))
-                .transpose()?,
-        );
+        for (kind, settings) in [(EngineKind::Prefect, prefect), (EngineKind::Dagster, dagster)] {
+            if let Some(settings) = settings {
+                logins.push(self.validate_login(kind, settings, header_file.is_some())?);
+            }
+        }
         Ok(EngineConfig {
             logins,
             name: name.into_inner(),
@@ -475,6 +468,7 @@ impl AgentFileValidator<'_> {
         // placeholders.
         let mut actuators = Vec::new();
         let mut templates = Vec::new();
+        // `airflow_failed_runs` is a `FailedTasks` target that reruns whole DAG runs.
         let reruns = table.airflow_failed_runs.is_some();
         let airflow_targets = [
             table.airflow_pool.map(AirflowTarget::Pool),

@@ -31,6 +31,7 @@ enum PatternSegment {
 impl FromStr for TargetPattern {
     type Err = String;
 
+    /// Parses a target name that may contain `*` wildcards and `{NAME}` placeholders.
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
         let mut segments = Vec::new();
@@ -85,9 +86,8 @@ impl TargetPattern {
         match_segments(&self.segments, target.as_str())
     }
 
-    /// Returns the text that each `{NAME}` placeholder captures from the target's name, like
-    /// [`Self::captures`]. If the target has a label called `NAME`, the label's value is used for that
-    /// placeholder. A label value that contains `/` can match several path segments.
+    /// Matches the target's name against this pattern, and returns the value of each `{NAME}` placeholder, or
+    /// `None` if the name does not match. A label called `NAME` overrides the text captured from the name.
     pub(super) fn captures_with_labels(
         &self,
         target: &TargetId,
@@ -137,16 +137,24 @@ fn match_segments(pieces: &[PatternSegment], name: &str) -> Option<NameCaptures>
     let Some((first, others)) = pieces.split_first() else { return name.is_empty().then(NameCaptures::new) };
     match first {
         PatternSegment::Text(text) => match_segments(others, name.strip_prefix(text)?),
+        // `*` matches any text. The shortest match wins.
         PatternSegment::Any => (0..=name.len()).find_map(|end| match_segments(others, &name[end..])),
-        PatternSegment::Part(key) => (1..=name.find('/').unwrap_or(name.len())).find_map(|end| {
-            let (part, rest) = name.split_at(end);
-            if matches!(part, "." | "..") {
-                return None; // The part could escape its path segment.
+        // A placeholder matches at least one character, and no `/`. The shortest match wins.
+        PatternSegment::Part(placeholder) => {
+            let max_length = name.find('/').unwrap_or(name.len());
+            for length in 1..=max_length {
+                let (value, rest) = name.split_at(length);
+                // `.` and `..` would allow path traversal where the value is used in a path.
+                if matches!(value, "." | "..") {
+                    continue;
+                }
+                if let Some(mut captures) = match_segments(others, rest) {
+                    captures.insert(placeholder.clone(), value.to_owned());
+                    return Some(captures);
+                }
             }
-            let mut found = match_segments(others, rest)?;
-            found.insert(key.clone(), part.to_owned());
-            Some(found)
-        }),
+            None
+        }
     }
 }
 

@@ -140,7 +140,8 @@ impl ConfiguredTargets {
     }
 }
 
-/// Returns the engine's tables, and adds the means to list its objects to `listers`.
+/// Prepares each `[[engine.target]]` table of an engine, with a prototype from which its targets' actuators
+/// are created. Also adds a client for each of the engine's APIs to `listers`, for discovering objects.
 fn open_engine(
     config: &EngineConfig,
     listers: &mut Vec<EngineLister>,
@@ -159,8 +160,8 @@ fn open_engine(
     let endpoint =
         |url: &str| Endpoint { header_file: header_file.clone(), ..Endpoint::new(client.clone(), url) };
 
-    let airflow = config.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
-    let mut clients = Vec::from_iter(airflow.as_ref().map(EngineClient::for_airflow));
+    let airflow_api = config.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
+    let mut clients = Vec::from_iter(airflow_api.as_ref().map(EngineClient::for_airflow));
     for EngineLogin { engine, url, login } in &config.logins {
         clients.push(EngineClient::open(*engine, endpoint(url), login.clone()));
     }
@@ -173,12 +174,14 @@ fn open_engine(
         let prototype = match actuator {
             ActuatorConfig::Airflow { settings, reruns } => {
                 // Reuse an earlier table's actuator, so that all targets share its token and cached lists.
-                let shared = tables.iter().find_map(|earlier| {
-                    let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
-                    Some(airflow.for_target(settings.target.clone()))
+                let earlier_actuator = tables.iter().find_map(|earlier| {
+                    let ActuatorPrototype::Airflow(actuator, _) = &earlier.prototype else { return None };
+                    Some(actuator)
                 });
-                let airflow = shared
-                    .unwrap_or_else(|| AirflowActuator::sharing(settings.clone(), &client, airflow.clone()));
+                let airflow = match earlier_actuator {
+                    Some(earlier) => earlier.for_target(settings.target.clone()),
+                    None => AirflowActuator::with_shared_api(settings.clone(), &client, airflow_api.clone()),
+                };
                 ActuatorPrototype::Airflow(
                     airflow.map_err(SetupError::Airflow)?.with_reruns(*reruns),
                     settings.target.clone(),
@@ -219,6 +222,8 @@ impl TargetProvider for ConfiguredTargets {
         self.actuator_with_labels(target, &NameCaptures::new())
     }
 
+    /// Creates the target's actuator from the first table that selects it, and returns it with its engine's
+    /// limiter. Returns `None` if no table selects the target.
     fn actuator_with_labels(
         &mut self,
         target: &TargetId,
@@ -280,10 +285,12 @@ impl ActuatorPrototype {
             }
             Self::Http(http) => Ok(AnyActuator::Http(http.clone_with_labels(parts))),
             Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
-                // A label can be any text, and could select another program. A part of the target's name
-                // cannot escape its path segment.
-                let is_label = |value: &String| !target.as_str().contains(value) || value.contains('/');
-                if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_label) {
+                // A label can be any text, so in the program's path it could select another program. Only a
+                // piece of the target's own name, without `/`, is safe there.
+                let is_safe_in_path =
+                    |value: &String| target.as_str().contains(value) && !value.contains('/');
+                let mut values_in_path = placeholder_names(program).filter_map(|key| parts.get(key));
+                if !values_in_path.all(is_safe_in_path) {
                     return Err(SetupError::LabelInProgram);
                 }
                 Ok(AnyActuator::Exec(ExecActuator::new(

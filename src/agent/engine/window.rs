@@ -43,7 +43,8 @@ impl WindowState {
         // After the window shrinks, low-priority requests in flight may exceed their quota. The excess must
         // not block normal requests.
         let normal_in_use = self.in_use - self.low_priority_in_use;
-        if normal_in_use + self.low_priority_in_use.min(low_priority_quota) >= size {
+        let low_priority_within_quota = self.low_priority_in_use.min(low_priority_quota);
+        if normal_in_use + low_priority_within_quota >= size {
             return false;
         }
         self.in_use += 1;
@@ -82,12 +83,17 @@ impl ConcurrencyWindow {
         }
     }
 
-    /// Halves the window, but keeps two slots so that one hung target cannot block the others.
+    /// Halves the number of concurrent requests, but keeps two so that one hung target cannot block the
+    /// others.
     pub(super) fn shrink(&self) {
         self.0.send_if_modified(|state| {
             // Requests that were in flight together fail together, and count as one overload.
-            if state.shrunk.is_none_or(|(at, _)| at.elapsed() >= SHRINK_INTERVAL) {
-                state.shrunk = Some((Instant::now(), (state.size() / 2).max(2)));
+            let has_just_shrunk =
+                state.shrunk.is_some_and(|(shrunk_at, _)| shrunk_at.elapsed() < SHRINK_INTERVAL);
+            if !has_just_shrunk {
+                let now = Instant::now();
+                let new_size = (state.size() / 2).max(2);
+                state.shrunk = Some((now, new_size));
             }
             // Do not notify waiters, because no slot was freed.
             false

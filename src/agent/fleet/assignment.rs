@@ -82,6 +82,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         for (target, _) in self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target)) {
             context.status.remove_target(&target);
         }
+        // A roster lists the owner, agent keys and labels of each target in a shard.
         let has_all_rosters =
             view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
         let candidates = self.targets_without_workers(&view);
@@ -89,7 +90,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         drop(view);
 
         let mut workers = Vec::new();
-        // The owners are pinned for good, so wait until those of all shards are known.
+        // An agent without configured owners adopts those of its first targets, permanently. So wait until
+        // the owners in all shards are known.
         if self.owners.is_none() && has_all_rosters {
             events.extend(self.pin_owners(&candidates)?);
         }
@@ -120,16 +122,25 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             }
         }
 
-        let targets = self.served.len();
-        let others = listed_count.saturating_sub(targets);
         // The counts are incomplete while a roster is missing.
-        if has_all_rosters && self.logged_counts != Some((targets, others)) {
-            self.logged_counts = Some((targets, others));
-            // Before the first head, no pattern can have matched.
-            let unmatched = if listed_count == 0 { Vec::new() } else { self.targets.unmatched() };
-            events.push(AgentEvent::Serving { targets, others, unmatched }.into());
+        if has_all_rosters {
+            events.extend(self.summary_if_changed(listed_count));
         }
         Ok((workers, events))
+    }
+
+    /// Returns an event with the numbers of served and unserved targets, unless they are the same as last
+    /// time. `listed_count` is the number of targets in the cluster's heads.
+    fn summary_if_changed(&mut self, listed_count: usize) -> Option<TargetEvent> {
+        let targets = self.served.len();
+        let others = listed_count.saturating_sub(targets);
+        if self.logged_counts == Some((targets, others)) {
+            return None;
+        }
+        self.logged_counts = Some((targets, others));
+        // Before the first head, no pattern can have matched.
+        let unmatched = if listed_count == 0 { Vec::new() } else { self.targets.unmatched() };
+        Some(AgentEvent::Serving { targets, others, unmatched }.into())
     }
 
     /// Forgets a target whose worker has exited, and deletes its state if it is a retired member. Returns a warning if that
@@ -151,25 +162,27 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     /// Returns the targets that the agent's settings select and that have no worker task. A target is omitted
     /// until the agent has fetched the owners and agent keys for its shard.
     fn targets_without_workers(&self, view: &AgentView) -> Vec<WorkerCandidate> {
-        let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
-        let candidate = |target: &TargetId| {
-            // Before the first head, the saved roster is used, so that a worker can still roll back during an
-            // outage.
-            let shard =
-                view.shard_of(target).filter(|shard| shard.head.is_none() || shard.is_roster_confirmed())?;
+        let mut candidates = Vec::new();
+        for target in view.target_shards.keys().filter(|target| !self.served.contains(*target)) {
+            let Some(shard) = view.shard_of(target) else { continue };
+            // The roster (the shard's owners and agent keys) must match the head. Before the first head, the
+            // saved roster is used, so that a worker can still roll back during an outage.
+            if shard.head.is_some() && !shard.is_roster_confirmed() {
+                continue;
+            }
             let entry = shard.roster.entry(target);
-            let is_covered =
-                self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
-            // Replicas that are too old to serve rosters have no entries, so the name alone selects the
-            // target.
-            let is_known = entry.is_some() || shard.roster.is_unsupported;
-            (is_covered && is_known).then(|| (target.clone(), entry.cloned()))
-        };
-        unserved.filter_map(candidate).collect()
+            let no_labels = BTreeMap::new();
+            let is_selected = self.targets.covers(target, entry.map_or(&no_labels, |entry| &entry.labels));
+            // Old replicas serve no rosters, so the name alone selects the target.
+            if is_selected && (entry.is_some() || shard.roster.is_unsupported) {
+                candidates.push((target.clone(), entry.cloned()));
+            }
+        }
+        candidates
     }
 
-    /// Saves the owners of those `candidates` that list this agent's key, if any do. From then on, the agent
-    /// serves only targets of those owners.
+    /// Saves the owners of the targets that this agent's key is bound to. From then on, the agent serves only
+    /// those owners. Returns a warning that names them, or `None` if the key is bound to no target yet.
     fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
         let key = self.context.key.public().id();
         let view = self.context.view.borrow();
@@ -191,9 +204,9 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok(Some(AgentEvent::Warning { message }.into()))
     }
 
-    /// Creates a target's worker task, or returns an error if the target cannot be served. Returns
-    /// `None` if the agent's settings do not select the target, or if the owners to serve are not determined
-    /// yet.
+    /// Creates a target's worker, or returns why the target cannot be served. `entry` has its owner, agent
+    /// keys and labels. Returns `None` if the settings do not select the target, or the agent's owners are
+    /// not known yet.
     fn create_worker(
         &mut self,
         target: &TargetId,
@@ -204,7 +217,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let authorization = match entry {
             // The replicas are too old to serve rosters.
             None => TargetAuthorization::ByName,
-            // The target's owner will be pinned once all rosters have arrived.
+            // The agent will adopt this target's owner as its own, once it has the entries of all shards.
             Some(entry) if self.owners.is_none() && entry.agents.contains(&key) => return None,
             Some(entry) => {
                 let owners = self.owners.clone().unwrap_or_default();

@@ -48,21 +48,22 @@ impl Comparison<'_> {
         let members = self.known.iter().filter(|(_, pattern)| pattern.as_ref() == Some(name));
         // Every member counts as missing until its object is found.
         let mut missing: BTreeSet<&TargetId> = members.map(|(id, _)| id).collect();
-        // Send more objects than the pattern has room for, because the replicas may refuse some.
-        let capacity = (self.pattern.max_members as usize).saturating_sub(missing.len()) + SPARE_OBJECTS;
+        let member_count = missing.len();
+        // Send more objects than the pattern has free capacity for, because the replicas may refuse some.
+        let capacity = (self.pattern.max_members as usize).saturating_sub(member_count) + SPARE_OBJECTS;
         let mut new = Vec::new();
         for (parts, found) in objects.iter().filter(|(_, found)| !is_excluded(**found)) {
             let id = object_target_id(base_of(name), parts);
-            // A pool that has become unlimited cannot be scaled, so it stays missing. Other unfit members
-            // stay: a DAG that cannot be imported still needs its policies.
-            let has_lost_size =
+            // A member pool that has become unlimited cannot be scaled, so it stays in `missing`. Any other
+            // member counts as found even if it is broken: a DAG that cannot be imported still needs its
+            // policies.
+            let is_unlimited_member_pool =
                 self.pattern.objects.is_pool() && first_state(*found).is_err() && missing.contains(&id);
-            if !has_lost_size {
+            if !is_unlimited_member_pool {
                 missing.remove(&id);
-            }
-            let is_already_target = self.known.contains_key(&id) && !has_lost_size;
-            if is_already_target {
-                continue;
+                if self.known.contains_key(&id) {
+                    continue; // The object is already a target.
+                }
             }
             // The object belongs to another pattern, or to none.
             if covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern) {
@@ -83,6 +84,7 @@ impl Comparison<'_> {
         }
 
         list.listed = u32::try_from(objects.len()).unwrap_or(u32::MAX);
+        // Truncate both lists, so that the document stays within its size limit.
         list.new = take_bytes(new, NEW_BYTES).collect();
         list.missing = take_bytes(missing, MISSING_BYTES).cloned().collect();
     }
@@ -100,14 +102,14 @@ fn first_state(found: DiscoveredState) -> Result<DesiredState, &'static str> {
     }
 }
 
-/// Iterates over as many of the first items as fit into a JSON array of this size.
+/// Iterates over as many of the first items as fit into a JSON array of `free_bytes` bytes.
 fn take_bytes<T: serde::Serialize>(
     items: impl IntoIterator<Item = T>,
-    mut capacity: usize,
+    mut free_bytes: usize,
 ) -> impl Iterator<Item = T> {
     items.into_iter().map_while(move |item| {
-        // Each item is followed by a comma.
-        capacity = capacity.checked_sub(serde_json::to_vec(&item).ok()?.len() + 1)?;
+        let item_bytes = serde_json::to_vec(&item).ok()?.len() + ",".len();
+        free_bytes = free_bytes.checked_sub(item_bytes)?;
         Some(item)
     })
 }

@@ -52,18 +52,19 @@ impl AgentReplicaClient {
         }
     }
 
-    /// Fetches the patterns on which f + 1 replicas agree. Replicas of earlier releases have none.
+    /// Returns the patterns on which f + 1 replicas agree, or `None` if all have responded without such an
+    /// agreement.
     pub(crate) async fn fetch_patterns(&self) -> Option<Vec<ServedPattern>> {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut responses = self.ask(&self.endpoints().background, routes::PATTERNS, None, limits);
         let mut served: Vec<ServedPatterns> = Vec::new();
-        loop {
-            let (_, Ok(response)) = responses.next().await? else { continue };
-            // Earlier releases lack the route, and return 404 or 403.
+        while let Some((_, response)) = responses.next().await {
+            let Ok(response) = response else { continue };
+            // Earlier releases lack the route and return 404 or 403, which counts as having no patterns.
             if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
                 served.push(ServedPatterns::default());
-            } else {
-                served.extend(serde_json::from_slice(&response.body).ok());
+            } else if let Ok(patterns) = serde_json::from_slice(&response.body) {
+                served.push(patterns);
             }
             if let Some((agreed, count)) = most_frequent(&served, Clone::clone)
                 && count >= self.required_responses()
@@ -72,6 +73,7 @@ impl AgentReplicaClient {
                 return Some(agreed.patterns.clone());
             }
         }
+        None
     }
 
     /// Sends an object list to all replicas. Returns whether f + 1 accepted it, so that an honest one orders it.

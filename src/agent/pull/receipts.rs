@@ -20,7 +20,9 @@ pub(crate) struct ReceiptRound {
 }
 
 impl AgentReplicaClient {
-    /// Sends a receipt to all replicas, and returns once f + 1 have given the same response.
+    /// Sends a receipt to all replicas, and counts those that have queued it for consensus and those that
+    /// have settled it (committed it, or ruled it out). Returns once either count reaches f + 1, or all have
+    /// responded.
     pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> ReceiptRound {
         let _permit = self.receipt_permits.acquire().await;
         let peers = &self.endpoints().receipts;

@@ -42,6 +42,7 @@ pub(super) enum ChangeTiming {
 }
 
 impl<A: Actuator> TargetWorker<A> {
+    /// Refuses a plan with a receipt. `observed` is the target's state, if the caller has just read it.
     pub(super) async fn refuse_plan(
         &mut self,
         plan: Certified<Plan>,
@@ -96,25 +97,27 @@ impl<A: Actuator> TargetWorker<A> {
             self.emit_plan_verified(&plan).await?;
         }
 
-        let mut timing = if self.actuator.is_atomic() { ChangeTiming::Atomic } else { ChangeTiming::JustNow };
+        let timing = match &result {
+            // Only some of the tasks were retried.
+            Err(ActuatorError::Halfway { .. }) => ChangeTiming::JustNowPartially,
+            // The engine rejected the whole request, so it changed nothing.
+            Err(error) if error.is_conflict() => ChangeTiming::Atomic,
+            Ok(()) | Err(_) if self.actuator.is_atomic() => ChangeTiming::Atomic,
+            Ok(()) | Err(_) => ChangeTiming::JustNow,
+        };
         // The engine may still execute a request that timed out.
-        let may_be_applied = result.as_ref().err().is_none_or(EngineLimiter::is_timeout);
+        let may_be_applied = result.is_ok() || result.as_ref().is_err_and(EngineLimiter::is_timeout);
         // An engine may show a change with a delay. A retry or notification leaves no state to wait for.
         let may_show_late = before.is_persistent() && may_be_applied;
         match result {
             Ok(()) => {
+                // A notification cannot be read back, so remember that it was sent.
                 self.last_emitted.notice = Some(plan.digest());
                 self.emit(AgentEvent::Applied { seq, before, state }).await?;
             }
             Err(error) => {
                 self.engine.back_off(&error);
                 self.engine.back_off_if_timeout(&error);
-                if let ActuatorError::Halfway { .. } = error {
-                    timing = ChangeTiming::JustNowPartially;
-                } else if error.is_conflict() {
-                    // The engine rejected the whole request, so it changed nothing.
-                    timing = ChangeTiming::Atomic;
-                }
                 let text = error_chain(&error);
                 // A conflict shows someone else's change, and the next plan starts from it.
                 if !error.is_conflict() {
@@ -127,8 +130,9 @@ impl<A: Actuator> TargetWorker<A> {
         self.read_back_and_finish(timing, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
     }
 
-    /// Reads the target back after a pending change, and records the outcome. While the target shows its
-    /// previous state, the read is repeated for up to `period`.
+    /// Reads the target back after a pending change, and creates the receipt. Does nothing if no change is
+    /// pending. While the target shows its previous state, the read is repeated for up to `period`. `timing`
+    /// describes how the change was written, which decides whether an unexpected state is the agent's fault.
     pub(super) async fn read_back_and_finish(
         &mut self,
         timing: ChangeTiming,
@@ -150,7 +154,8 @@ impl<A: Actuator> TargetWorker<A> {
         let mut delay = FIRST_READ_BACK_DELAY;
         let after = loop {
             let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
-            if after == wanted || after != before || Instant::now() >= deadline {
+            let is_change_awaited = after == before && after != wanted;
+            if !is_change_awaited || Instant::now() >= deadline {
                 break after;
             }
             tokio::select! {
@@ -168,6 +173,7 @@ impl<A: Actuator> TargetWorker<A> {
                 self.finish_plan(plan, ReceiptOutcome::Applied {}, before, after).await
             }
             (ReadBackResult::Reached, ApplyGoal::Rollback) => self.finish_rollback(plan, before, after).await,
+            // A revert undoes a plan that left the target in an unexpected state.
             (ReadBackResult::Reached, ApplyGoal::Revert) => {
                 let why = RollbackReason::LandedElsewhere;
                 self.emit(AgentEvent::TakenBack { seq, why, state: after }).await?;
@@ -288,6 +294,7 @@ impl<A: Actuator> TargetWorker<A> {
         // The target was just read, so its next periodic read can wait for a whole interval.
         let interval = self.context.observation_interval(&self.rounds.borrow());
         self.next_routine_read = Some(Instant::now() + Duration::from_millis(interval.as_millis()));
+        // The receipt has the new state, so the state report only shows that the target has an agent.
         self.report_observed_state(TargetReadResult::Served, self.changed_at);
         // Keep reporting an engine error only if it explains why this plan failed.
         let is_applied = matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});

@@ -33,8 +33,9 @@ impl WorkerPermission {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    /// Decides from the shard's roster whether the worker may still serve its target. A single-target agent
-    /// also pins the first owner that it sees.
+    /// Returns whether the worker may act on its target, must wait, or must exit. That depends on the roster,
+    /// which lists each target's owner, agent keys and labels. `self.grant` has the values that the worker
+    /// was started with. A single-target agent saves the first owner that it sees, and then accepts no other.
     pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
         let is_fleet_agent = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
@@ -72,8 +73,10 @@ impl<A: Actuator> TargetWorker<A> {
             (TargetAuthorization::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
             (TargetAuthorization::OneTarget { owners }, Some(entry)) => {
                 if owners.is_none() {
-                    self.context.paths.save_owners(owners.insert([entry.owner.clone()].into()))?;
+                    let first_owner = owners.insert([entry.owner.clone()].into());
+                    self.context.paths.save_owners(first_owner)?;
                 }
+                // Only the owner is checked here, and not whether the agent's key is bound.
                 if owners.as_ref().is_some_and(|owners| check_entitlement(entry, None, owners).is_ok()) {
                     return Ok(WorkerPermission::Act);
                 }
@@ -115,8 +118,8 @@ impl<A: Actuator> TargetWorker<A> {
         if lists.lacks(pattern, target) {
             return true;
         }
-        // An agent that starts during an outage cannot list anything, but must still roll back on stale
-        // heads.
+        // A list that is overdue blocks changes, unless the heads are stale: an agent that starts during an
+        // outage of the replicas cannot list anything, but must still roll back.
         !are_heads_stale && lists.is_due(pattern, self.context.stopwatch.elapsed())
     }
 

@@ -41,6 +41,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Performs the periodic read of the target's state if one is due.
+    /// `idle` is the reason why the worker has no step to take.
     pub(super) async fn observe_if_due(&mut self, idle: IdleReason) -> Result<(), AgentError> {
         let could_apply_plans = idle.has_nothing_to_apply();
         // A report shows that the target has a working agent, so one that cannot act must not send any.
@@ -67,7 +68,10 @@ impl<A: Actuator> TargetWorker<A> {
     /// Reads the target's state, reports it, and schedules the next read after `interval`. If someone else
     /// has changed the target since its plan, it creates a receipt instead of a report.
     async fn observe(&mut self, idle: IdleReason, interval: Millis) -> Result<(), AgentError> {
+        // The last applied plan, with the state that the target should still have.
         let in_force = self.plan_in_force(idle);
+        // An actuator needs a plan to know which kind of state to read. It gets a placeholder, or the last
+        // plan.
         let probe =
             self.plan_for_state_read().or_else(|| in_force.as_ref().map(|(plan, _)| plan.document().clone()));
         // Without a roster entry or a plan, the kind of state to read is unknown.
@@ -75,6 +79,7 @@ impl<A: Actuator> TargetWorker<A> {
             self.next_routine_read = None;
             return Ok(());
         };
+        // A state from a cached list may be old already, so the interval counts from when it was read.
         let next_read_after = |read_at: UnixMillis| {
             let wait = read_at.plus(interval).since(wall_clock()).min(interval);
             Instant::now() + Duration::from_millis(wait.as_millis())
@@ -138,10 +143,10 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(());
         }
         self.emit(AgentEvent::Moved { seq: plan.document().seq, before: expected, state }).await?;
-        // FOLD-S2: from rules 3, whose heads have a roster digest, equal states before and after show that
-        // the agent itself changed nothing.
-        let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
-        let before = if has_roster { state } else { expected };
+        // FOLD-S2: from rules version 3, a receipt marks someone else's change by having equal states before
+        // and after. Only heads of those versions have a roster digest.
+        let has_rules_3 = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
+        let before = if has_rules_3 { state } else { expected };
         self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, state).await
     }
 

@@ -55,8 +55,9 @@ enum PremiseCheck {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    /// Checks a plan's premise before the write. Drops the plan if the premise has gone, and postpones it if the
-    /// engine cannot answer. `state` is the target's state, which was just read.
+    /// Checks that a plan's premise (the reason for which it was made) still holds, and returns whether the
+    /// plan may be applied now. Drops the plan if the premise has gone, and postpones it if the engine cannot
+    /// answer. `state` is the target's state, which was just read.
     pub(super) async fn confirm_premise(
         &mut self,
         plan: Certified<Plan>,
@@ -70,6 +71,7 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(Confirmation::Unconfirmed);
         }
         let check = self.run_unless_interrupted(self.check_premise(&plan, aim)).await;
+        // Every result resets the count, except a further retry below.
         let retries = std::mem::take(&mut self.premise_retries);
         match check {
             // The target may have changed during a slow check, so the caller must read it again.
@@ -102,12 +104,14 @@ impl<A: Actuator> TargetWorker<A> {
     async fn check_premise(&self, plan: &Certified<Plan>, aim: ApplyGoal) -> PremiseCheck {
         let document = plan.document();
         let resumes = aim.target_state_for(document) == (DesiredState::Running {});
-        if aim != ApplyGoal::Desired || matches!(document.reason, PlanReason::Rollback | PlanReason::Fallback)
-        {
+        let is_rollback_or_fallback = aim != ApplyGoal::Desired
+            || matches!(document.reason, PlanReason::Rollback | PlanReason::Fallback);
+        if is_rollback_or_fallback {
             // Rollbacks and fallbacks have no symptom, so the replicas are not asked. They never undo a
             // person's pause.
             return if resumes { self.check_last_pause().await } else { PremiseCheck::Holds };
         }
+        // Only a lasting change in response to a threshold or to missing data has a symptom to check again.
         let answers_symptom = document.desired.is_persistent()
             && matches!(document.reason, PlanReason::Threshold | PlanReason::Absence);
         if !resumes && !answers_symptom {
@@ -208,7 +212,9 @@ impl<A: Actuator> TargetWorker<A> {
     }
 }
 
-/// Returns the gauge and its object, if that is the target. Any other object may be in an engine that the agent lacks.
+/// Returns the gauge behind a plan's symptom, and the name of the object (such as a DAG) that it measures.
+/// Returns `None` if the agent cannot check it: the metric is no engine gauge, it measures another object
+/// than the target, or the agent's reading would not be comparable.
 fn find_own_gauge<'a>(
     premise: &'a GaugePremise,
     target: &TargetId,
@@ -218,13 +224,15 @@ fn find_own_gauge<'a>(
     let object = premise.attributes.get(gauge.label())?;
     let is_own =
         target.as_str().ends_with(&format!("/{object}")) || labels.values().any(|value| value == object);
-    // Only the watcher remembers resumes, so the agent may count more failed attempts than it, but never
-    // fewer. That count can therefore only disprove a condition of the form "above".
-    let is_comparable = premise.is_above || gauge != EngineGauge::Pipeline(PipelineGauge::FailedAttempts);
+    // `quorate watch` resets its count of failed attempts at a resume, and the agent cannot. The agent's
+    // count may therefore be too high, so it can disprove only a condition of the form "above".
+    let may_read_too_high = gauge == EngineGauge::Pipeline(PipelineGauge::FailedAttempts);
+    let is_comparable = premise.is_above || !may_read_too_high;
     (is_own && is_comparable).then_some((gauge, object))
 }
 
-/// Reads on a thread of its own, because a reader's futures cannot move between threads. Dropping this future ends it.
+/// Reads the gauge of `object` from the engine. The read runs on its own thread, because a reader's futures
+/// are not `Send`. Dropping this future cancels the read.
 async fn read_gauge(
     client: &EngineClient,
     gauge: EngineGauge,

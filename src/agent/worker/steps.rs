@@ -42,6 +42,7 @@ impl<A: Actuator> TargetWorker<A> {
             // First finish any change that an earlier round or run left pending.
             Box::pin(self.read_back_and_finish(ChangeTiming::Earlier, std::time::Duration::ZERO)).await?;
             self.permit = None;
+            // Without holding a permit for the engine, wait for the next polling round or a scheduled retry.
             let retry_at = self.retry_at.take();
             tokio::select! {
                 biased;
@@ -73,8 +74,10 @@ impl<A: Actuator> TargetWorker<A> {
     /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
     async fn run_steps(&mut self) -> Result<(), AgentError> {
         use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
+        // The inputs that earlier steps have gathered: the fetched plan's envelope, and the target's state.
         let mut plan = None;
         let mut observed = None;
+        // The target's entry in the head, and whether the heads were stale, at the previous step.
         let mut previous_basis = None;
         // The plan and the goal whose premise has been checked in this round.
         let mut premise_checked_for = None;
@@ -84,6 +87,7 @@ impl<A: Actuator> TargetWorker<A> {
             if !self.may_take_step(has_new_head, basis.are_heads_stale).await? {
                 return Ok(());
             }
+            // A pattern's member is "unlisted" if the agent has not recently seen its object in the engine.
             let is_unlisted = self.is_unlisted(basis.are_heads_stale);
             // The head has changed for this target, so the fetched plan and the state read for it are
             // outdated.
@@ -101,8 +105,7 @@ impl<A: Actuator> TargetWorker<A> {
                 wall: wall_clock(),
             };
             match decide_next_step(&self.trust, &self.state, &inputs) {
-                // The agent's own list of the engine does not confirm this member, so it is treated as
-                // stopped.
+                // An unlisted member is treated as stopped.
                 Fetch { .. } | Read(_) | Apply { .. } if is_unlisted => {
                     return Box::pin(self.observe_if_due(IdleReason::Hold)).await;
                 }
@@ -185,9 +188,10 @@ impl<A: Actuator> TargetWorker<A> {
         }
 
         // Add the heads rejected since the last call to the count that the target's receipts carry.
-        let rejected_heads = self.context.rejected_head_count();
-        self.state.count_refused_documents(rejected_heads - self.refused_heads);
-        self.refused_heads = rejected_heads;
+        let total_rejected_heads = self.context.rejected_head_count();
+        let newly_rejected_heads = total_rejected_heads - self.refused_heads;
+        self.state.count_refused_documents(newly_rejected_heads);
+        self.refused_heads = total_rejected_heads;
 
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let is_newer_head = self.state.store_shared_head_if_newer(&mark);

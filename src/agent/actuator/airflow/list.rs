@@ -109,6 +109,7 @@ impl AirflowListCache {
         let is_old = |scan: &ListScan| {
             called_at.saturating_duration_since(scan.started).as_millis() >= max_age.as_millis().into()
         };
+        // A scan is one pass over all pages. A cancelled caller leaves it running, and the next continues it.
         while scans.finished.as_ref().is_none_or(|finished| is_old(&finished.scan)) {
             let scan = scans.running.get_or_insert_with(ListScan::start);
             let error = match self.read_page(api, engine, scan).await {
@@ -128,13 +129,14 @@ impl AirflowListCache {
 
         let FinishedScan { scan, error } =
             scans.finished.as_ref().expect("the loop exits only after a scan has finished");
-        let problem = match (error, scan.states.get(name)) {
+        let problem = match (scan.states.get(name), error) {
             // A state that was read is valid even if a later page failed.
-            (_, Some(Some(state))) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
-            // The scan may have skipped the target, so its absence is no error.
+            (Some(Some(state)), _) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
+            // Only an unlimited pool is listed without a state.
+            (Some(None), _) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
+            (None, Some(error)) => error.clone(),
+            // Entries moved between pages during the scan, which may have skipped the target.
             (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
-            (_, Some(None)) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
-            (Some(error), None) => error.clone(),
             (None, None) => {
                 "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
                  user's permissions"

@@ -99,11 +99,12 @@ impl AirflowActuator {
     /// Validates the settings and checks that the secret is readable. Sends no request.
     #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn new(settings: AirflowSettings, client: HttpClient) -> Result<Self, AirflowSettingsError> {
-        Self::sharing(settings, &client, None)
+        Self::with_shared_api(settings, &client, None)
     }
 
-    /// Like [`Self::new`], but uses `api` if there already is a client for these settings.
-    pub(crate) fn sharing(
+    /// Validates the settings, checks that the secret is readable, and creates the actuator. It reuses `api`,
+    /// an existing client for the same Airflow, if one is given. Sends no request.
+    pub(crate) fn with_shared_api(
         settings: AirflowSettings,
         client: &HttpClient,
         api: Option<AirflowApi>,
@@ -175,8 +176,8 @@ impl AirflowActuator {
         Ok(())
     }
 
-    /// Checks the version like [`Self::check_version_support`], and returns the warning about an untested
-    /// one. For a DAG, it also logs what a pause does to active runs.
+    /// Reads the Airflow version, and returns a warning if it is untested. For a target that retries tasks,
+    /// an untested version is an error instead. For a DAG, it also logs what a pause does to active runs.
     pub async fn find_version_warning(&self) -> Result<Option<String>, ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
@@ -313,7 +314,7 @@ impl AirflowActuator {
         }
 
         // A dry run for each DAG run adds the downstream tasks, which count towards the limit.
-        let mut found = 0;
+        let mut tasks_to_clear = 0;
         let mut planned = Vec::new();
         for (run, tasks) in failed_by_run {
             let mut body = clear_request_body(run, &tasks);
@@ -321,13 +322,14 @@ impl AirflowActuator {
             body["include_downstream"] = true.into();
             let mut tasks =
                 self.send_clear_request(dag, run, &body).await?.into_all_tasks(&doing, max_tasks)?;
-            // Skip other indexes of a mapped task that failed earlier. They are not downstream tasks.
-            tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same_task(task)));
-            found += tasks.len() as u64;
+            // Airflow also lists other instances of a mapped task that failed before `period`. Drop those.
+            let failed_in_period = |task: &FailedTask| failed.iter().any(|other| other.is_same_task(task));
+            tasks.retain(|task| !task.has_failed() || failed_in_period(task));
+            tasks_to_clear += tasks.len() as u64;
             planned.push((run, tasks));
         }
-        if found > u64::from(max_tasks) {
-            return Err(ActuatorError::TooMany { doing, found, most: max_tasks });
+        if tasks_to_clear > u64::from(max_tasks) {
+            return Err(ActuatorError::TooMany { doing, found: tasks_to_clear, most: max_tasks });
         }
 
         // Check every request before sending the first, so that a refusal leaves nothing half done.
@@ -358,6 +360,7 @@ impl AirflowActuator {
         doing: &str,
         max_tasks: u32,
     ) -> Result<(), ActuatorError> {
+        // A mapped task runs once for each of its inputs. Other tasks have the index -1.
         let has_mapped_task = tasks.iter().any(|task| task.map_index >= 0);
         if !has_mapped_task {
             return Ok(());
@@ -365,7 +368,8 @@ impl AirflowActuator {
         let mut body = clear_request_body(run, &to_task_ids_entries(tasks));
         body["dry_run"] = true.into();
         let cleared = self.send_clear_request(dag, run, &body).await?.into_all_tasks(doing, max_tasks)?;
-        match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same_task(cleared))) {
+        let is_requested = |other: &FailedTask| tasks.iter().any(|task| task.is_same_task(other));
+        match cleared.iter().find(|task| !is_requested(task)) {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
                 let problem = format!(
@@ -510,6 +514,8 @@ impl Actuator for AirflowActuator {
         audit_log::find_other_pauser(&self.api, id).await
     }
 
+    /// Returns the target's state. A retry has none in Airflow, so it reads as the plan's desired state once
+    /// nothing is left to retry, and as the plan's starting state until then.
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         match (plan.desired, &self.target) {
             (DesiredState::Slots { .. }, AirflowTarget::Pool(name)) => {
@@ -544,14 +550,18 @@ impl Actuator for AirflowActuator {
         }
     }
 
+    /// Looks up the target's state in a shared list of all DAGs or pools. Returns `None` if the caller must
+    /// read the target by itself. `probe` is a placeholder plan that gives the kind of target.
     async fn observe(
         &self,
         probe: &Plan,
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
-        // With few targets, reading each is cheaper than listing. Each holds one reference to the lists.
-        if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING {
+        // Each target of this Airflow holds one reference to the lists.
+        let target_count = Arc::strong_count(&self.lists);
+        // With few targets, reading each is cheaper than listing.
+        if target_count < MIN_TARGETS_FOR_LISTING {
             return None;
         }
         let [dags, pools] = &*self.lists;

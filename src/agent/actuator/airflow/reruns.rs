@@ -55,26 +55,29 @@ pub(super) async fn list_runs_to_rerun(
     Ok(select_runs_to_rerun(runs, period, max_runs))
 }
 
-/// Selects up to `max_runs` failed runs from `runs`, which are sorted by the time at which they were due.
+/// Returns the IDs of up to `max_runs` failed, automatically started runs that have not been rerun yet.
+/// `runs` must be sorted by the time at which they were due.
 fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_runs: u32) -> Vec<String> {
     runs.retain(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str()));
     let queued_at_of = |run: &DagRun| run.queued_at.map(|time| time.0);
     // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
-    let last_success_index = runs.iter().rposition(|run| run.state == "success").unwrap_or(0);
+    let Some(last_success_index) = runs.iter().rposition(|run| run.state == "success") else {
+        return Vec::new();
+    };
     let mut to_rerun = Vec::new();
     let mut remaining = max_runs;
-    for (index, run) in runs.iter().enumerate().take(last_success_index) {
+    for (index, run) in runs[..last_success_index].iter().enumerate() {
         if remaining == 0 {
             break;
         }
-        // Clearing a run queues it again, so a run that was queued after a later one has been rerun.
-        let is_in_original_order = || {
-            runs[index + 1..].iter().filter_map(queued_at_of).all(|later| queued_at_of(run) <= Some(later))
-        };
-        if queued_at_of(run) > Some(period.until) {
+        // Clearing a run queues it again, so the time at which it was queued shows an earlier rerun.
+        let was_queued_after = |time| queued_at_of(run).is_some_and(|queued_at| queued_at > time);
+        let later_runs = &runs[index + 1..];
+        let was_rerun = || later_runs.iter().filter_map(queued_at_of).any(was_queued_after);
+        if was_queued_after(period.until) {
             // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
             remaining -= 1;
-        } else if run.state == "failed" && is_in_original_order() {
+        } else if run.state == "failed" && !was_rerun() {
             remaining -= 1;
             to_rerun.push(run.dag_run_id.clone());
         }

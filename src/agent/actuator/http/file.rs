@@ -105,6 +105,7 @@ impl HttpFile {
             || self.templates().any(|template| template.uses_any_placeholder(&[Placeholder::Target]))
     }
 
+    /// Returns the templates of every request in the file: header values, bodies and URLs.
     fn templates(&self) -> impl Iterator<Item = &TextTemplate> {
         let requests = match &self.target {
             HttpTargetSpec::Value { read, set, .. } => vec![read, set],
@@ -237,25 +238,8 @@ impl RawHttpFile {
     /// Validates the file's limits, loads its secrets and parses its requests.
     fn check(self, validator: HttpFileValidator<'_>) -> Result<HttpFile, ConfigError> {
         let source = validator.source;
-        let timeout = match self.timeout {
-            None => DEFAULT_TIMEOUT,
-            Some(span) => {
-                let timeout = Duration::from_millis(span.get_ref().0.as_millis());
-                if timeout.is_zero() || timeout > MAX_TIMEOUT {
-                    let message = "timeout must be greater than 0 and at most \"60s\"";
-                    return Err(source.error(span.span(), message));
-                }
-                timeout
-            }
-        };
-        let answer_bytes = match self.answer_bytes {
-            None => DEFAULT_MAX_RESPONSE_BYTES,
-            Some(bytes) if (1..=MAX_RESPONSE_BYTES).contains(bytes.get_ref()) => bytes.into_inner(),
-            Some(bytes) => {
-                let message = format!("answer_bytes must be between 1 and {MAX_RESPONSE_BYTES}");
-                return Err(source.error(bytes.span(), message));
-            }
-        };
+        let timeout = validate_timeout(self.timeout, source)?;
+        let answer_bytes = validate_response_limit(self.answer_bytes, source)?;
 
         let mut secrets = BTreeMap::new();
         let mut secret_values = BTreeMap::new();
@@ -321,23 +305,26 @@ impl SetStateSections {
         read: RequestTemplate,
     ) -> Result<HttpTargetSpec, ConfigError> {
         let RawStateConfig { slots, number, choice, paused, .. } = state.get_ref();
-        let keys =
-            [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
-        let mut value_pointers =
-            keys.into_iter().filter_map(|(word, pointer)| Some((word, pointer.as_ref()?)));
-        // A second pointer makes the kind of target ambiguous.
-        match (value_pointers.next(), value_pointers.next(), paused) {
-            (Some((word, pointer)), None, None) => {
-                let pointer = validator.validate_json_pointer(pointer)?;
-                let set = self.into_value_request(validator, secrets, word)?;
-                Ok(HttpTargetSpec::Value { word, pointer, read, set })
+        let mut value_pointers = Vec::new();
+        for (placeholder, pointer) in
+            [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)]
+        {
+            if let Some(pointer) = pointer {
+                value_pointers.push((placeholder, pointer));
             }
-            (None, None, Some(paused)) => {
+        }
+        match (value_pointers.as_slice(), paused) {
+            (&[(placeholder, pointer)], None) => {
+                let pointer = validator.validate_json_pointer(pointer)?;
+                let set = self.into_value_request(validator, secrets, placeholder)?;
+                Ok(HttpTargetSpec::Value { word: placeholder, pointer, read, set })
+            }
+            ([], Some(paused)) => {
                 let (pause, resume) = self.into_switch_requests(validator, secrets, state.span())?;
                 let paused = validator.validate_json_pointer(paused)?;
                 Ok(HttpTargetSpec::Switch { paused, read, pause, resume })
             }
-            (_, _, _) => {
+            (_, _) => {
                 let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
                      switch), set to a JSON pointer into the response to [read]";
                 Err(validator.error(state.span(), message))
@@ -356,6 +343,7 @@ impl SetStateSections {
             let message = "[pause] and [resume] require `paused` in [state]; use [set] for other states";
             return Err(validator.error(other.span(), message));
         }
+        // The name as it is written in a template, such as `{slots}`.
         let name = format!("{{{}}}", state_placeholder.name());
         let set = self.set.ok_or_else(|| {
             let message = format!("[set] is missing: add a request that sets {name}");
@@ -494,6 +482,7 @@ impl HttpFileValidator<'_> {
             Some(body) => Some(self.parse_body(body, &mut headers, &samples, allowed)?),
         };
 
+        // `expect` lists the statuses of a success, and `done` those of a change that was already applied.
         let expect = self.parse_status_codes(&raw.expect)?;
         let done = self.parse_status_codes(&raw.done)?;
         let is_expected =
@@ -576,6 +565,33 @@ impl HttpFileValidator<'_> {
 /// Returns the placeholders that a request may use if it changes the target: the common ones and `own`.
 fn change_placeholders(own: &[Placeholder]) -> Vec<Placeholder> {
     [&COMMON_PLACEHOLDERS[..], &[Placeholder::Key], own].concat()
+}
+
+/// Returns the file's request timeout, or the default if it sets none.
+fn validate_timeout(
+    setting: Option<Spanned<DurationText>>,
+    source: ConfigText<'_>,
+) -> Result<Duration, ConfigError> {
+    let Some(setting) = setting else { return Ok(DEFAULT_TIMEOUT) };
+    let DurationText(millis) = setting.get_ref();
+    let timeout = Duration::from_millis(millis.as_millis());
+    if timeout.is_zero() || timeout > MAX_TIMEOUT {
+        return Err(source.error(setting.span(), "timeout must be greater than 0 and at most \"60s\""));
+    }
+    Ok(timeout)
+}
+
+/// Returns the file's size limit for responses in bytes, or the default if it sets none.
+fn validate_response_limit(
+    setting: Option<Spanned<usize>>,
+    source: ConfigText<'_>,
+) -> Result<usize, ConfigError> {
+    let Some(bytes) = setting else { return Ok(DEFAULT_MAX_RESPONSE_BYTES) };
+    if !(1..=MAX_RESPONSE_BYTES).contains(bytes.get_ref()) {
+        let message = format!("answer_bytes must be between 1 and {MAX_RESPONSE_BYTES}");
+        return Err(source.error(bytes.span(), message));
+    }
+    Ok(bytes.into_inner())
 }
 
 /// Returns the real secrets and sample placeholder values, for test-rendering a template.

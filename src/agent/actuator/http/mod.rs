@@ -115,14 +115,9 @@ impl HttpActuator {
             .map_or_else(Bytes::new, |(body, escaping)| body.render(&values, *escaping).into());
         let limits = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
 
-        // Only a password can lock an account. A token may be refused for one target and accepted for the others.
-        let has_password = match headers.get(header::AUTHORIZATION) {
-            Some(value) => value.as_bytes().starts_with(b"Basic "),
-            None => {
-                let (_, login) = split_login(&url);
-                login.is_some()
-            }
-        };
+        // Repeated failures can lock an account, so a refused password starts a backoff. A refused token does
+        // not, because it may be valid for the other targets.
+        let has_password = sends_password(&headers, &url);
         let secrets = Vec::from_iter(values.secrets.values().cloned());
         // The engine refused this password recently, so repeat its refusal without sending a request.
         if has_password && let Some((status, earlier_body)) = self.backoff.held_back(&secrets) {
@@ -191,6 +186,15 @@ impl ResponseValue<'_> {
     }
 }
 
+/// Returns whether a request logs in with a password. An `Authorization` header overrides a login in the URL.
+fn sends_password(headers: &HeaderMap, url: &str) -> bool {
+    if let Some(authorization) = headers.get(header::AUTHORIZATION) {
+        return authorization.as_bytes().starts_with(b"Basic ");
+    }
+    let (_, login) = split_login(url);
+    login.is_some()
+}
+
 impl Actuator for HttpActuator {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         let (request, pointer) = match &self.file.target {
@@ -239,6 +243,7 @@ impl Actuator for HttpActuator {
         }
     }
 
+    /// Picks the file's request for the new state, fills that state into its placeholders, and sends it.
     async fn set(
         &self,
         plan: &Certified<Plan>,
@@ -254,15 +259,15 @@ impl Actuator for HttpActuator {
         // The idempotency key is the same for retries of one change, and differs for its rollback.
         values.insert(Placeholder::Key, format!("{}-{attempt}-{direction}", plan.digest()));
         let request = match (aim.target_state_for(document), &self.file.target) {
+            (DesiredState::Slots { slots }, HttpTargetSpec::Value { word: Placeholder::Slots, set, .. }) => {
+                values.insert(Placeholder::Slots, slots.to_string());
+                set
+            }
             (
-                DesiredState::Slots { slots: number },
-                HttpTargetSpec::Value { word: word @ Placeholder::Slots, set, .. },
-            )
-            | (
-                DesiredState::Number { value: number },
-                HttpTargetSpec::Value { word: word @ Placeholder::Number, set, .. },
+                DesiredState::Number { value },
+                HttpTargetSpec::Value { word: Placeholder::Number, set, .. },
             ) => {
-                values.insert(*word, number.to_string());
+                values.insert(Placeholder::Number, value.to_string());
                 set
             }
             (

@@ -141,13 +141,11 @@ impl TextTemplate {
                     let value = values.placeholders.get(word).map_or("", String::as_str);
                     push_escaped_value(&mut text, value, escaping);
                 }
-                // Labels have no values yet while the file is being validated.
                 TemplateSegment::Label(name) => {
-                    push_escaped_value(
-                        &mut text,
-                        values.labels.get(name).map_or("x", String::as_str),
-                        escaping,
-                    );
+                    // Labels have no values yet while the file is being validated, so a sample is used.
+                    let sample = "x";
+                    let value = values.labels.get(name).map_or(sample, String::as_str);
+                    push_escaped_value(&mut text, value, escaping);
                 }
                 TemplateSegment::Secret(name) => {
                     // A secret can be part or all of a URL, so it is not percent-encoded there.
@@ -203,13 +201,18 @@ impl AllowedPlaceholders<'_> {
         }
 
         let placeholder = format!("{{{name}}}");
-        let secrets = Vec::from_iter(self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")));
-        let names =
-            self.placeholders.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
-        let available = Vec::from_iter(names.clone().map(|name| format!("{{{name}}}"))).join(", ");
-        let message = if name.parse::<Placeholder>().is_ok() {
+        let secret_names =
+            Vec::from_iter(self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")));
+        let mut valid_names: Vec<&str> = Vec::new();
+        for allowed in self.placeholders {
+            valid_names.push(allowed.name());
+        }
+        valid_names.extend(secret_names.iter().map(String::as_str));
+        let available = Vec::from_iter(valid_names.iter().map(|name| format!("{{{name}}}"))).join(", ");
+        let is_valid_in_other_requests = name.parse::<Placeholder>().is_ok();
+        let message = if is_valid_in_other_requests {
             format!("{placeholder} has no value in this request; available placeholders: {available}")
-        } else if let Some(near) = closest_name(name, names) {
+        } else if let Some(near) = closest_name(name, valid_names.iter().copied()) {
             format!("unknown placeholder {placeholder}; did you mean {{{near}}}?")
         } else {
             format!("unknown placeholder {placeholder}; available placeholders: {available}")

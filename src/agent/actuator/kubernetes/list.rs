@@ -113,7 +113,7 @@ impl Snapshot {
             let page: Page = api
                 .call("list objects", &format!("{collection}?limit={PAGE_SIZE}{continue_parameter}"), None)
                 .await?;
-            // Only the scale subresource omits a count of zero. Here, a missing count is unknown.
+            // A workload that is listed without `spec.replicas` is left out, and later read by itself.
             let is_known =
                 |object: &KubernetesObject| control == Control::Suspend || object.spec.replicas.is_some();
             let known = page.items.into_iter().filter(is_known);

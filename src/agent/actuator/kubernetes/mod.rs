@@ -115,15 +115,21 @@ impl Actuator for KubernetesActuator {
         Ok(state)
     }
 
+    /// Looks up the object's state in a shared list of its kind. Returns `None` if the caller must read the
+    /// object by itself. `probe` is a placeholder plan that gives the kind of target.
     async fn observe(
         &self,
         probe: &Plan,
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
-        // Each target holds one reference to the list, which saves nothing for a few targets. A plan of the
-        // wrong kind is left to `read`, which reports it.
-        if Arc::strong_count(&self.list) < MIN_TARGETS_FOR_LIST || self.control_for(probe).is_err() {
+        // Each target of this kind holds one reference to the list.
+        let target_count = Arc::strong_count(&self.list);
+        if target_count < MIN_TARGETS_FOR_LIST {
+            return None; // With few targets, reading each is cheaper than listing.
+        }
+        // The caller's own read will report that the target is of the wrong kind.
+        if self.control_for(probe).is_err() {
             return None;
         }
         self.list.find(&self.api, &self.resource, engine, max_age).await.map(Ok)
@@ -140,6 +146,8 @@ impl Actuator for KubernetesActuator {
         Ok(last_read.as_ref().and_then(|read| read.other_suspender.clone()))
     }
 
+    /// Scales or suspends the object with optimistic locking: the patch names the version that the agent last
+    /// read. Fails with a conflict if someone else has changed the same field since.
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let control = self.control_for(plan.document())?;
         let state = aim.target_state_for(plan.document());
