@@ -104,6 +104,7 @@ pub struct Endorsement {
 }
 
 impl Endorsement {
+    /// Signs a document as `signer`, which is a replica's index and its key.
     #[must_use]
     pub fn sign(
         subject: EndorsementSubject,
@@ -116,6 +117,9 @@ impl Endorsement {
         Self::sign_with_digest(subject, document_type, body, Digest::of(body), committee, signer, key)
     }
 
+    /// Creates an endorsement of `body`, whose digest is `digest`. It has two signatures: one on the
+    /// document, for the certificate, and a pledge on only the subject and digest, which a peer can verify
+    /// without the document.
     fn sign_with_digest(
         subject: EndorsementSubject,
         document_type: &str,
@@ -336,25 +340,28 @@ impl EndorsementCollector {
     /// Counts the buffered endorsements that arrived before the document was derived. Returns the resulting
     /// events, including the certificate if a quorum has now signed.
     fn count_early_endorsements(&mut self, subject: &EndorsementSubject) -> Vec<CertificationEvent> {
-        let waiting: Vec<Endorsement> =
+        let buffered: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
         if subject.kind == SubjectKind::Head {
-            // CERT-3: this head supersedes the older heads of its shard.
-            let is_older =
-                |early: &EndorsementSubject| early.of == subject.of && early.number < subject.number;
-            let heads = self.early.iter_mut().filter(|((_, kind), _)| *kind == SubjectKind::Head);
-            for (_, of_peer) in heads {
-                of_peer.retain(|early, _| !is_older(early));
-            }
+            self.drop_early_endorsements_of_older_heads(subject);
         }
         let mut output = Vec::new();
-        for early in waiting {
+        for early in buffered {
             // A buffered endorsement with an invalid signature is dropped, just like one that arrives later.
-            // The error is discarded here.
             output.extend(self.count_endorsement(early).unwrap_or_default());
         }
         output.extend(self.certify(subject));
         output
+    }
+
+    /// Drops the buffered endorsements of the heads that `head` supersedes in its shard (rule CERT-3).
+    fn drop_early_endorsements_of_older_heads(&mut self, head: &EndorsementSubject) {
+        let is_older = |early: &EndorsementSubject| early.of == head.of && early.number < head.number;
+        for ((_, kind), of_peer) in &mut self.early {
+            if *kind == SubjectKind::Head {
+                of_peer.retain(|early, _| !is_older(early));
+            }
+        }
     }
 
     /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7). It is counted if this replica has
@@ -379,11 +386,12 @@ impl EndorsementCollector {
         if earlier == Some(&endorsement) {
             return Ok(Vec::new());
         }
-        if earlier.is_none()
-            && self.is_forgotten(&endorsement.subject)
-            && !self.open.contains_key(&endorsement.subject)
-        {
-            return Ok(Vec::new()); // CERT-6: nothing is left to compare it with.
+        // CERT-6: without a record of the documents of that cycle, this replica cannot judge the endorsement.
+        // It then verifies it only if it may contradict an earlier one from the same peer.
+        let is_collecting = self.open.contains_key(&endorsement.subject);
+        let is_too_old = !is_collecting && self.is_forgotten(&endorsement.subject);
+        if is_too_old && earlier.is_none() {
+            return Ok(Vec::new());
         }
 
         // CERT-7: the pledge signs only the subject and digest, so it is verifiable without the document.
@@ -405,19 +413,19 @@ impl EndorsementCollector {
             }
             // The first endorsement is kept. The second is reported like any other that differs from the
             // local document.
-            if self.open.contains_key(&endorsement.subject) {
+            if is_collecting {
                 output.extend(self.count_endorsement(endorsement)?);
             }
             return Ok(output);
         }
-        if self.open.contains_key(&endorsement.subject) {
+        if is_collecting {
             let subject = endorsement.subject.clone();
             let mut output = self.count_endorsement(endorsement)?;
             output.extend(self.certify(&subject));
             return Ok(output);
         }
-        if self.is_forgotten(&endorsement.subject) {
-            return Ok(Vec::new()); // CERT-6: nothing is left to compare it with.
+        if is_too_old {
+            return Ok(Vec::new());
         }
         if self.is_in_completed_cycle(&endorsement.subject) {
             return Ok(self.report_unmatched_endorsement(endorsement).into_iter().collect());
@@ -445,11 +453,14 @@ impl EndorsementCollector {
         self.evict_finished_documents(SubjectKind::Advice);
         let mut unmatched = Vec::new();
         for of_peer in self.early.values_mut() {
-            let (completed, waiting): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(of_peer)
-                .into_iter()
-                .partition(|(subject, _)| subject.kind.is_per_cycle() && subject.number <= cycle);
-            *of_peer = waiting;
-            unmatched.extend(completed.into_values());
+            for (subject, endorsement) in std::mem::take(of_peer) {
+                let is_in_completed_cycle = subject.kind.is_per_cycle() && subject.number <= cycle;
+                if is_in_completed_cycle {
+                    unmatched.push(endorsement);
+                } else {
+                    of_peer.insert(subject, endorsement);
+                }
+            }
         }
         unmatched
             .into_iter()
@@ -462,18 +473,21 @@ impl EndorsementCollector {
     pub fn reset_to_cycle(&mut self, cycle: u64) {
         // Keep only the peers' endorsements of plans, which may be derived again. Past heads are not derived
         // again, and newer ones are soon superseded.
-        let open =
-            std::mem::take(&mut self.open).into_iter().filter(|(subject, _)| subject.kind.is_per_cycle());
-        let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
-        let reported = std::mem::take(&mut self.reported_unmatched_endorsements)
-            .into_values()
-            .flat_map(BTreeMap::into_values);
+        let mut received = Vec::new();
+        for (subject, document) in std::mem::take(&mut self.open) {
+            if subject.kind.is_per_cycle() {
+                received.extend(document.first_endorsements.into_values().map(|boxed| *boxed));
+            }
+        }
+        for of_peer in std::mem::take(&mut self.reported_unmatched_endorsements).into_values() {
+            received.extend(of_peer.into_values());
+        }
         self.numbers = BTreeMap::new();
         self.open_of_kind = [0; 3];
         self.settled_cycle = cycle;
         self.forget_through_cycle(cycle);
         // Buffer those for cycles after the checkpoint, until their documents are derived again.
-        for endorsement in pledged.chain(reported) {
+        for endorsement in received {
             if endorsement.signer != self.me && !self.is_forgotten(&endorsement.subject) {
                 self.buffer_early_endorsement(endorsement);
             }
@@ -521,15 +535,16 @@ impl EndorsementCollector {
     /// Stops collecting endorsements for the oldest document with the same name or kind, if adding `subject`
     /// would exceed a limit.
     fn evict_if_full(&mut self, subject: &EndorsementSubject) {
-        let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
-        if let Some(numbers) = numbers
+        let numbers_with_same_name = self.numbers.get(&(subject.kind, subject.of.clone()));
+        if let Some(numbers) = numbers_with_same_name
             && numbers.len() >= MAX_OPEN_DOCUMENTS_PER_NAME
             && let Some(&oldest) = numbers.first()
         {
             self.stop_collecting(EndorsementSubject { number: oldest, ..subject.clone() });
-        } else if self.open_of_kind[subject.kind as usize] >= self.capacity
-            && let Some((oldest, _)) = self.oldest_open_document(subject.kind)
-        {
+            return;
+        }
+        let is_kind_full = self.open_of_kind[subject.kind as usize] >= self.capacity;
+        if is_kind_full && let Some((oldest, _)) = self.oldest_open_document(subject.kind) {
             self.stop_collecting(oldest.clone());
         }
     }
@@ -537,13 +552,16 @@ impl EndorsementCollector {
     /// Stops tracking the oldest documents of this kind once they are certified or have expired. This frees
     /// memory after a control cycle with many documents.
     fn evict_finished_documents(&mut self, kind: SubjectKind) {
+        const MAX_CERTIFIED_AGE_CYCLES: u64 = 1;
+        // A name has one document per cycle, so its limit on documents is also a limit on their age.
+        const MAX_UNCERTIFIED_AGE_CYCLES: u64 = MAX_OPEN_DOCUMENTS_PER_NAME as u64;
         while self.open_of_kind[kind as usize] > MIN_COLLECTOR_CAPACITY
             && let Some((oldest, open)) = self.oldest_open_document(kind)
         {
             let age_in_cycles = self.settled_cycle.saturating_sub(oldest.number);
             // A document without a certificate is kept longer, because late endorsements may still complete
             // it.
-            let max_age = if open.certified { 1 } else { MAX_OPEN_DOCUMENTS_PER_NAME as u64 };
+            let max_age = if open.certified { MAX_CERTIFIED_AGE_CYCLES } else { MAX_UNCERTIFIED_AGE_CYCLES };
             if age_in_cycles <= max_age {
                 break;
             }
@@ -644,7 +662,8 @@ impl EndorsementCollector {
         open.first_endorsements.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
         if endorsement.digest != open.digest {
             // CERT-5: report each peer once per document.
-            if open.contradicted_by.insert(signer, endorsement.digest).is_some() {
+            let was_reported = open.contradicted_by.insert(signer, endorsement.digest).is_some();
+            if was_reported {
                 return Ok(Vec::new());
             }
             return Ok(vec![CertificationEvent::Contradicted {
@@ -677,8 +696,8 @@ impl EndorsementCollector {
             return None;
         }
         open.certified = true;
-        // Only this replica's endorsement is needed again, for a peer that reconnects, and
-        // `first_endorsements` has it.
+        // The signatures and the body are moved out to free their memory. A peer that reconnects needs only
+        // this replica's endorsement, which stays in `first_endorsements`.
         let signatures: Vec<(KeyId, Signature)> = std::mem::take(&mut open.signatures)
             .into_iter()
             .filter_map(|(signer, signature)| self.committee.key(signer).map(|key| (key.id(), signature)))

@@ -110,13 +110,16 @@ impl LocalCommittee {
         let core = |(me, key)| {
             let committee = Arc::clone(&committee);
             let times = ViewTimeouts::default();
-            CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
+            let no_checkpoints = 0;
+            CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: no_checkpoints })
+                .finish()
         };
         let indices = committee.replicas();
+        let blocks_taken = 0;
         Ok(Self {
             cores: indices.zip(keys).map(core).collect(),
             queues: vec![BTreeMap::new(); usize::from(replicas)],
-            committed: vec![(Vec::new(), 0); usize::from(replicas)],
+            committed: vec![(Vec::new(), blocks_taken); usize::from(replicas)],
             behaviours: vec![LocalReplicaBehaviour::Honest; usize::from(replicas)],
             traffic: TrafficTotals::default(),
             awaited: None,
@@ -179,18 +182,28 @@ impl LocalCommittee {
             // Stop waiting when the time is up or no events remain.
             if self.now > until || !self.step() {
                 // The command may have been committed before this call.
-                for replica in &honest {
-                    let (blocks, _) = &self.committed[replica.as_usize()];
-                    let earlier = blocks
-                        .iter()
-                        .find(|committed| committed.block.payload().commands().contains(command));
-                    self.found.insert(*replica, earlier.ok_or(NotCommitted)?.clone());
-                }
+                self.find_earlier_commits(&honest, command)?;
+                break;
             }
         }
         let found = std::mem::take(&mut self.found);
         // If replica `at` is faulty, it may not have committed the command, so use an honest replica's block.
         found.get(&at).or_else(|| found.get(honest.first()?)).cloned().ok_or(NotCommitted)
+    }
+
+    /// Records the block in which each of `replicas` has committed `command`. Fails if one has not.
+    fn find_earlier_commits(
+        &mut self,
+        replicas: &[ReplicaIndex],
+        command: &Command,
+    ) -> Result<(), NotCommitted> {
+        for replica in replicas {
+            let (blocks, _) = &self.committed[replica.as_usize()];
+            let earlier =
+                blocks.iter().find(|committed| committed.block.payload().commands().contains(command));
+            self.found.insert(*replica, earlier.ok_or(NotCommitted)?.clone());
+        }
+        Ok(())
     }
 
     /// Returns the blocks that a replica has committed since the previous call, lowest first.
@@ -200,15 +213,18 @@ impl LocalCommittee {
         committed[from..].iter().cloned()
     }
 
+    /// Returns when a replica's next message arrives or its next timer expires, whichever is earlier.
+    fn next_event_time(&self, replica: ReplicaIndex) -> Option<Millis> {
+        let arrival = self.queues[replica.as_usize()].keys().next().map(|(arrives_at, _)| *arrives_at);
+        let timer = self.cores[replica.as_usize()].next_timeout();
+        arrival.into_iter().chain(timer).min()
+    }
+
     /// Processes the next message arrival or timer. Returns `false` if no events remain.
     fn step(&mut self) -> bool {
-        // Find the replica with the earliest event, and advance the time to it.
-        let arrivals = self.queues.iter().map(|queue| queue.first_key_value().map(|((due, _), _)| *due));
-        let timers = self.cores.iter().map(Core::next_timeout);
-        let due = arrivals.zip(timers).map(|(arrival, timer)| arrival.into_iter().chain(timer).min());
-        let next =
-            due.zip(self.committee.replicas()).filter_map(|(due, replica)| Some((due?, replica))).min();
-        let Some((due, replica)) = next else { return false };
+        let events =
+            self.committee.replicas().filter_map(|replica| Some((self.next_event_time(replica)?, replica)));
+        let Some((due, replica)) = events.min() else { return false };
         self.now = self.now.max(due);
         let queue = &mut self.queues[replica.as_usize()];
         let has_arrived = queue.first_key_value().is_some_and(|((arrives_at, _), _)| *arrives_at <= self.now);
@@ -270,12 +286,13 @@ impl LocalCommittee {
     /// Puts a message in flight, after applying the network's faults and the sender's behaviour. The rates of
     /// loss and corruption are per thousand messages.
     fn send(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &Message) {
+        const BYZANTINE_GARBLED_PER_THOUSAND: u64 = 500;
         let Conditions { lost, garbled, delay, queue: queue_capacity } = self.conditions;
         let (garbled, extra_delay) = match self.behaviours[from.as_usize()] {
             LocalReplicaBehaviour::Honest => (garbled, Millis::ZERO),
             LocalReplicaBehaviour::Silent => return,
             LocalReplicaBehaviour::Late(by) => (garbled, by),
-            LocalReplicaBehaviour::Byzantine => (500, Millis::ZERO),
+            LocalReplicaBehaviour::Byzantine => (BYZANTINE_GARBLED_PER_THOUSAND, Millis::ZERO),
         };
         let mut bytes = borsh::to_vec(message).expect("writing to memory does not fail");
         self.sent += 1;
@@ -285,6 +302,7 @@ impl LocalCommittee {
             return;
         }
         if self.random_below("garbling", 1_000) < garbled {
+            // Flip one random bit.
             let index = self.random_below("place", bytes.len() as u64);
             let bit = self.random_below("bit", 8);
             bytes[usize::try_from(index).unwrap_or(0)] ^= 1 << bit;
@@ -292,6 +310,7 @@ impl LocalCommittee {
         let latency = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));
         let queue = &mut self.queues[to.as_usize()];
         queue.insert((self.now.plus(latency).plus(extra_delay), self.sent), InFlightMessage { from, bytes });
+        // A full queue drops the message that would arrive first.
         if queue.len() > queue_capacity {
             queue.pop_first();
         }

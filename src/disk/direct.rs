@@ -38,11 +38,12 @@ impl Appender {
 
     /// Appends `bytes` and returns how many of them bypassed the page cache.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // The number of bytes before the first aligned address in the buffer.
-        let head_len = bytes.as_ptr().addr().wrapping_neg() % DIRECT_IO_ALIGNMENT;
+        // Direct I/O needs an aligned address. The head is the part of the buffer before the first one.
+        let misalignment = bytes.as_ptr().addr() % DIRECT_IO_ALIGNMENT;
+        let head_len = if misalignment == 0 { 0 } else { DIRECT_IO_ALIGNMENT - misalignment };
         let mut unwritten = bytes;
         let mut written_directly = 0;
-        // Direct I/O needs an aligned file offset too. The unaligned head and tail go through the cache.
+        // The file offset after the head must be aligned too. The head and the tail go through the cache.
         if let Some(direct) = &self.direct
             && bytes.len() >= MIN_DIRECT_WRITE_BYTES
             && (self.file.metadata()?.len() + head_len as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)

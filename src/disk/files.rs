@@ -49,6 +49,7 @@ impl FileDisk {
     /// # Errors
     /// Returns [`FileDiskError`] if the directory is in use, or cannot be created, opened, locked or read.
     pub fn open(path: &Path) -> Result<Self, FileDiskError> {
+        // `action` completes the message "cannot be ...".
         let failed = |action| move |error| FileDiskError::Io { path: path.to_owned(), action, error };
         create_directory(path).map_err(failed("created"))?;
         let directory = File::open(path).map_err(failed("opened"))?;
@@ -101,9 +102,10 @@ impl FileDisk {
 impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        for item in fs::read_dir(&self.path).map_err(to_disk_error(""))? {
+        let no_file_name = "";
+        for item in fs::read_dir(&self.path).map_err(to_disk_error(no_file_name))? {
             // Skip names that are not UTF-8, because the journal never creates them.
-            if let Ok(name) = item.map_err(to_disk_error(""))?.file_name().into_string() {
+            if let Ok(name) = item.map_err(to_disk_error(no_file_name))?.file_name().into_string() {
                 names.push(name);
             }
         }
@@ -175,8 +177,8 @@ fn create_directory(path: &Path) -> io::Result<()> {
         let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or_else(|| Path::new("."))) {
             Ok(parent) => parent.sync_all()?,
-            // The directory already existed. If this user had created it, the parent would be readable, so
-            // another user created it long ago.
+            // An existing directory with an unreadable parent was set up by another user, and not by an
+            // interrupted run of this function. Its entry needs no sync.
             Err(error) if missing.is_empty() && error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(error) => return Err(error),
         }

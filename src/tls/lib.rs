@@ -153,7 +153,8 @@ struct PinnedKeys(Option<Vec<PublicKey>>);
 impl PinnedKeys {
     fn check_key(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let key = parse_public_key(certificate)?;
-        if self.0.as_ref().is_none_or(|keys| keys.contains(&key)) {
+        let Self(Some(pinned)) = self else { return Ok(()) }; // Without a list, any key is accepted.
+        if pinned.contains(&key) {
             Ok(())
         } else {
             Err(rustls::Error::General(format!(

@@ -113,19 +113,25 @@ struct BatchPenalty {
     until: Millis,
 }
 
+/// Whether to drop the queued proposals that have waited too long for a batch.
+#[derive(Clone, Copy)]
+enum Deadlines {
+    Ignore,
+    CheckAt(Millis),
+}
+
 impl BatchPenalty {
-    /// Starts a penalty period, unless one is running. It is twice as long as the last one if that ended
-    /// recently.
+    /// Starts a penalty period, during which one submitter's commands are sent to a peer in full, unless one
+    /// is running. It is twice as long as the last one if that ended recently.
     fn renew(&mut self, now: Millis) {
-        if self.until <= now {
-            let doubled = if now < self.until.plus(PENALTY_RESET_INTERVAL) {
-                self.duration.times(2)
-            } else {
-                Millis::ZERO
-            };
-            self.duration = doubled.clamp(FIRST_PENALTY, LONGEST_PENALTY);
-            self.until = now.plus(self.duration);
+        let is_running = now < self.until;
+        if is_running {
+            return;
         }
+        let ended_recently = now < self.until.plus(PENALTY_RESET_INTERVAL);
+        let duration = if ended_recently { self.duration.times(2) } else { FIRST_PENALTY };
+        self.duration = duration.clamp(FIRST_PENALTY, LONGEST_PENALTY);
+        self.until = now.plus(self.duration);
     }
 }
 
@@ -146,8 +152,9 @@ impl BatchTracker {
         }
     }
 
-    /// Returns an outline of `message` (a proposal that references batches by digest) to send to a peer
-    /// instead. Returns `None` if the message must be sent in full (rule BATCH-2).
+    /// Returns an outline of the proposal `message` to send to peer `to` instead, or `None` if the message
+    /// must be sent in full (rule BATCH-2). An outline replaces runs of commands by references to the batches
+    /// in which their submitters already broadcast them.
     pub fn outline_proposal(
         &mut self,
         now: Millis,
@@ -157,12 +164,14 @@ impl BatchTracker {
         let block = proposed_block(message)?;
         let slot = slot_of(block);
         let peer = self.peers.entry(to).or_default();
-        if peer.newest >= Some(slot) {
-            return None; // A retransmitted proposal is sent in full.
+        let is_retransmission = peer.newest.is_some_and(|newest_sent| slot <= newest_sent);
+        if is_retransmission {
+            return None;
         }
         peer.newest = Some(slot);
         let mut runs = self.store.find_runs(block.payload().commands());
-        // BATCH-5: the commands of a penalized submitter are sent inline.
+        // BATCH-5: a submitter is penalized if this peer recently lacked one of its batches. Its commands are
+        // then sent in full.
         runs.retain(|(submitter, _)| {
             peer.penalties.get(submitter).is_none_or(|penalty| penalty.until <= now)
         });
@@ -179,7 +188,9 @@ impl BatchTracker {
         Some(BatchMessage::Outline(Box::new(ProposalOutline::from_proposal(message, runs))))
     }
 
-    /// Handles a peer's message that is addressed to the core.
+    /// Handles a peer's message that is addressed to the core. Proposals and votes are delivered in the order
+    /// of their arrival, and other messages at once. A batch of commands is also stored, because later
+    /// proposals may refer to it.
     pub fn receive(&mut self, now: Millis, from: ReplicaIndex, message: Message) {
         let is_vote = matches!(
             message,
@@ -187,7 +198,8 @@ impl BatchTracker {
         );
         // BATCH-4: these must not overtake an earlier proposal that is waiting for a batch.
         if is_vote || proposed_block(&message).is_some() {
-            return self.enqueue(now, from, ProposalOutline { message, runs: Vec::new() });
+            let without_batch_references = ProposalOutline { message, runs: Vec::new() };
+            return self.enqueue(now, from, without_batch_references);
         }
         if let Message::Commands(commands) = &message {
             // BATCH-1: a batch above the size limit is rejected.
@@ -198,7 +210,7 @@ impl BatchTracker {
         }
         self.outputs.push_back(BatchOutput::Deliver(from, message));
         // A queued proposal may have been waiting for this message's batch.
-        self.drain_queues(None);
+        self.drain_queues(Deadlines::Ignore);
     }
 
     /// Handles a peer's outline (a proposal that references batches by digest), or its request for a full
@@ -243,7 +255,7 @@ impl BatchTracker {
     /// Drops the proposals that have waited too long for a missing batch. Pass in all received messages
     /// first, because they may contain the missing batches.
     pub fn handle_timer(&mut self, now: Millis) {
-        self.drain_queues(Some(now));
+        self.drain_queues(Deadlines::CheckAt(now));
     }
 
     /// Returns the next action for the driver, or `None` if there is none.
@@ -253,12 +265,13 @@ impl BatchTracker {
 
     fn enqueue(&mut self, now: Millis, from: ReplicaIndex, outline: ProposalOutline) {
         self.peers.entry(from).or_default().held.push_back((now.plus(BATCH_TIMEOUT), outline));
-        self.drain_queues(None);
+        self.drain_queues(Deadlines::Ignore);
     }
 
-    /// Delivers queued messages whose batches are available, and drops proposals that cannot wait any longer
-    /// for a missing batch (rules BATCH-3 and BATCH-4). `timer` is the current time if deadlines should be checked.
-    fn drain_queues(&mut self, timer: Option<Millis>) {
+    /// Delivers each peer's queued messages in order, as far as the batches that they refer to are stored. A
+    /// proposal that cannot wait any longer for a missing batch is dropped and requested in full (rules
+    /// BATCH-3 and BATCH-4).
+    fn drain_queues(&mut self, deadlines: Deadlines) {
         for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {
                 if outline.missing_batches(&self.store).next().is_none() {
@@ -268,8 +281,7 @@ impl BatchTracker {
                     });
                     continue;
                 }
-                // A batch is missing. Wait for it while there is time and capacity, then request the full
-                // proposal.
+                // Only a proposal refers to batches, so this always finds a block.
                 let Some(block) = proposed_block(&outline.message) else { continue };
                 if block.height() <= self.committed {
                     continue; // The proposal is obsolete.
@@ -277,9 +289,10 @@ impl BatchTracker {
                 let slot = slot_of(block);
                 let queued_blocks = held.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
                 let queued_bytes: usize = queued_blocks.map(Block::size_bytes).sum();
-                let has_expired = timer.is_some_and(|now| deadline <= now);
+                let has_expired = matches!(deadlines, Deadlines::CheckAt(now) if deadline <= now);
                 let is_queue_full = held.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES;
                 if !has_expired && !is_queue_full {
+                    // Keep waiting for the batch. The later messages must not overtake this one.
                     held.push_front((deadline, outline));
                     break;
                 }

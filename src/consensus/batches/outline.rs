@@ -49,12 +49,13 @@ impl ProposalOutline {
     pub(super) fn from_proposal(whole: &Message, runs: Vec<CommandRun>) -> Self {
         let commands = commands_of(whole);
         let mut inline = Vec::new();
-        let mut next = 0;
+        let mut previous_run_end = 0;
         for run in &runs {
-            inline.extend_from_slice(&commands[next..usize::from(run.at)]);
-            next = usize::from(run.at) + usize::from(run.count);
+            let run_start = usize::from(run.at);
+            inline.extend_from_slice(&commands[previous_run_end..run_start]);
+            previous_run_end = run_start + usize::from(run.count);
         }
-        inline.extend_from_slice(&commands[next..]);
+        inline.extend_from_slice(&commands[previous_run_end..]);
         Self { message: with_payload(whole.clone(), Payload::new(inline)), runs }
     }
 
@@ -62,8 +63,9 @@ impl ProposalOutline {
         self.runs.iter().map(|run| run.batch).filter(|batch| store.get(batch).is_none())
     }
 
-    /// Reassembles the full proposal. Returns `None` if a reference to a batch is out of order or out of
-    /// bounds.
+    /// Rebuilds the full proposal, by inserting each run (a range of commands in a stored batch) between the
+    /// commands that were sent inline. Returns `None` if a run is out of order or out of bounds, or if the
+    /// block would be too large.
     pub(super) fn reassemble(self, store: &BatchStore) -> Option<Message> {
         if self.runs.is_empty() {
             return Some(self.message);
@@ -76,9 +78,12 @@ impl ProposalOutline {
         }
         let mut commands = Vec::with_capacity(count);
         for run in &self.runs {
-            let inline_before_run = usize::from(run.at).checked_sub(commands.len())?;
-            commands.extend_from_slice(inline.split_off(..inline_before_run)?);
-            commands.extend_from_slice(store.get(&run.batch)?.get(run.range_in_batch())?);
+            // `run.at` is the run's index in the block, so inline commands fill the gap up to it.
+            let gap = usize::from(run.at).checked_sub(commands.len())?;
+            let inline_before_run = inline.split_off(..gap)?;
+            commands.extend_from_slice(inline_before_run);
+            let batch = store.get(&run.batch)?;
+            commands.extend_from_slice(batch.get(run.range_in_batch())?);
         }
         commands.extend_from_slice(inline);
         let payload = Payload::new(commands);

@@ -120,8 +120,8 @@ impl BatchStore {
         self.evict_expired_and_excess(now);
     }
 
-    /// Finds the runs of a block's commands that match stored batches. Returns them in block order, each with
-    /// the batch's submitter.
+    /// Finds the runs in a block's commands, which are stretches that also appear consecutively in a stored
+    /// batch. Returns them in block order, each with the batch's submitter.
     pub(super) fn find_runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
         // A run stores its position in 16 bits.
         let commands = &commands[..commands.len().min(u16::MAX.into())];
@@ -132,20 +132,23 @@ impl BatchStore {
         let mut next = 0;
         while let Some(command) = commands.get(next) {
             // Only a few commands of each batch, its anchors, are indexed.
-            let Some((digest, index)) = self.anchors.get(&command.digest()) else {
+            let Some((batch_digest, anchor_index)) = self.anchors.get(&command.digest()) else {
                 next += 1;
                 continue;
             };
-            let batch = &self.batches[digest];
-            let (earlier, later) = batch.commands.split_at(*index);
-            // Extend the run backwards and forwards from the anchor.
-            let backwards = commands[previous_run_end..next].iter().rev().zip(earlier.iter().rev());
-            let matching_before = backwards.take_while(is_same).count();
-            let matching_from_anchor = commands[next..].iter().zip(later).take_while(is_same).count();
+            let batch = &self.batches[batch_digest];
+            let (batch_before, batch_from_anchor) = batch.commands.split_at(*anchor_index);
+            let block_before = &commands[previous_run_end..next];
+            let block_from_anchor = &commands[next..];
+            // Extend the run backwards and forwards from the anchor, while the block and the batch agree.
+            let matching_before =
+                block_before.iter().rev().zip(batch_before.iter().rev()).take_while(is_same).count();
+            let matching_from_anchor =
+                block_from_anchor.iter().zip(batch_from_anchor).take_while(is_same).count();
             let run = CommandRun {
                 at: to_u16(next - matching_before),
-                batch: *digest,
-                first: to_u16(index - matching_before),
+                batch: *batch_digest,
+                first: to_u16(anchor_index - matching_before),
                 count: to_u16(matching_before + matching_from_anchor),
             };
             runs.push((batch.submitter, run));

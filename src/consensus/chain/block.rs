@@ -63,7 +63,8 @@ fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     let mut prefixes: Vec<_> =
         commands.iter().map(|command| command.body_digest().first_two_u64s()[0]).collect();
     prefixes.sort_unstable();
-    if prefixes.windows(2).all(|pair| pair[0] != pair[1]) {
+    let are_all_distinct = prefixes.windows(2).all(|pair| pair[0] != pair[1]);
+    if are_all_distinct {
         return BTreeMap::new();
     }
     let mut firsts = BTreeMap::new();
@@ -128,8 +129,10 @@ impl BorshDeserialize for Payload {
             commands.push(Command::with_body_digest(head.into(), Arc::clone(body), *digest));
         }
         let payload = Self::new(commands);
-        // In the canonical encoding, each command either uses a new body or repeats an earlier command's.
-        if bodies_used != bodies.len() || bodies_used + payload.repeats.len() != payload.commands.len() {
+        let has_unused_body = bodies_used != bodies.len();
+        // The payload finds repeated bodies by digest, so it counts fewer if the list has one body twice.
+        let distinct_bodies = payload.commands.len() - payload.repeats.len();
+        if has_unused_body || distinct_bodies != bodies_used {
             return Err(invalid_data_error("a command body is duplicated or unused"));
         }
         Ok(payload)

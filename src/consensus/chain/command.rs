@@ -48,17 +48,16 @@ struct CommandDigests {
 }
 
 impl CommandPage {
-    /// Creates commands whose heads and bodies are the given ranges of `bytes`. The commands share the
-    /// buffer, and their digests are computed in bulk.
+    /// Creates one command for each `(head, body)` pair of ranges in `bytes`. The commands share that buffer
+    /// (a page), and their digests are computed in bulk. Fails if a command is too large.
     fn build_commands(
         bytes: Bytes,
         ranges: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
         ranges.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let body_digests =
-            Digest::of_each(&Vec::from_iter(ranges.iter().map(|(_, body)| &bytes[body.clone()])));
-        let digests =
-            CommandDigests::for_each(ranges.iter().map(|(head, _)| &bytes[head.clone()]), body_digests);
+        let bodies = Vec::from_iter(ranges.iter().map(|(_, body)| &bytes[body.clone()]));
+        let heads = ranges.iter().map(|(head, _)| &bytes[head.clone()]);
+        let digests = CommandDigests::for_each(heads, Digest::of_each(&bodies));
         let rows = ranges.into_iter().zip(digests).map(|((head, body), digests)| CommandPageEntry {
             head,
             body,
@@ -74,18 +73,19 @@ impl CommandDigests {
         Self { body, command: Digest::of_parts(&[body.as_bytes(), head]) }
     }
 
-    /// Like [`Self::new`], for many commands at once.
+    /// Computes the digests of many commands in bulk, from each command's head and the digest of its body.
     fn for_each<'a>(heads: impl Iterator<Item = &'a [u8]>, body_digests: Vec<Digest>) -> Vec<Self> {
         // Each command's digest covers its body's digest, followed by its head.
-        let mut joined = Vec::new();
-        let ranges = Vec::from_iter(body_digests.iter().zip(heads).map(|(body, head)| {
-            let start = joined.len();
-            joined.extend_from_slice(body.as_bytes());
-            joined.extend_from_slice(head);
-            start..joined.len()
-        }));
-        let command_digests =
-            Digest::of_each(&Vec::from_iter(ranges.into_iter().map(|range| &joined[range])));
+        let mut buffer = Vec::new();
+        let mut ranges = Vec::with_capacity(body_digests.len());
+        for (body_digest, head) in body_digests.iter().zip(heads) {
+            let start = buffer.len();
+            buffer.extend_from_slice(body_digest.as_bytes());
+            buffer.extend_from_slice(head);
+            ranges.push(start..buffer.len());
+        }
+        let hash_inputs = Vec::from_iter(ranges.into_iter().map(|range| &buffer[range]));
+        let command_digests = Digest::of_each(&hash_inputs);
         body_digests.into_iter().zip(command_digests).map(|(body, command)| Self { body, command }).collect()
     }
 }
@@ -114,14 +114,16 @@ impl Command {
     /// Creates commands from `(head, body)` pairs in one shared buffer. For many small commands this is much
     /// cheaper than [`Self::new`].
     pub fn new_batch(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
-        let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
-        let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());
-        let mut append = |part: &[u8]| {
+        let total_bytes = parts.iter().map(|(head, body)| head.as_ref().len() + body.as_ref().len()).sum();
+        let mut bytes = Vec::with_capacity(total_bytes);
+        let mut append = |part: &[u8]| -> Range<usize> {
+            let start = bytes.len();
             bytes.extend_from_slice(part);
-            bytes.len() - part.len()..bytes.len()
+            start..bytes.len()
         };
-        let rows: Vec<_> = parts().map(|(head, body)| (append(head), append(body))).collect();
-        CommandPage::build_commands(bytes.into(), rows)
+        let ranges: Vec<_> =
+            parts.iter().map(|(head, body)| (append(head.as_ref()), append(body.as_ref()))).collect();
+        CommandPage::build_commands(bytes.into(), ranges)
     }
 
     pub(crate) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
@@ -215,17 +217,18 @@ pub(crate) fn digest_of_commands(commands: &[Command]) -> Digest {
     Digest::of(digests.as_flattened())
 }
 
-/// Decodes a borsh-encoded batch of commands. Returns `None` unless `bytes` is exactly one valid batch.
+/// Decodes a borsh-encoded batch: the number of commands, and then each command's head and body, each with a
+/// length prefix. Returns `None` unless `bytes` is exactly one valid batch.
 #[must_use]
 pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
-    let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+    let u32_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     // Returns the range of the bytes that follow the length prefix at `at`.
     let part_at = |at: usize| {
         let start = at + LENGTH_BYTES;
-        let end = start.checked_add(number_at(at)?)?;
+        let end = start.checked_add(u32_at(at)?)?;
         Some(start..end)
     };
-    let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
+    let count = u32_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
     let mut ranges = Vec::with_capacity(count);
     let mut end = LENGTH_BYTES;
     for _ in 0..count {
@@ -243,23 +246,25 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
 /// Copies commands out of any shared buffer (page) of which they use less than half. Otherwise a peer could
 /// keep a whole page allocated with a one-byte command.
 pub(crate) fn compact(commands: &mut [Command]) {
-    let is_later_in_same_page = |one: &Command, next: &Command| match (&one.0, &next.0) {
-        (CommandStorage::InPage(page, row), CommandStorage::InPage(same, later)) => {
-            Arc::ptr_eq(page, same) && row < later
+    let is_later_in_same_page = |Command(first): &Command, Command(second): &Command| match (first, second) {
+        (CommandStorage::InPage(first_page, first_row), CommandStorage::InPage(second_page, second_row)) => {
+            Arc::ptr_eq(first_page, second_page) && first_row < second_row
         }
         (CommandStorage::Alone(_), _) | (_, CommandStorage::Alone(_)) => false,
     };
-    // Each chunk is a run of distinct commands from one page, or a single command.
-    for neighbours in commands.chunk_by_mut(is_later_in_same_page) {
-        let CommandStorage::InPage(page, _) = &neighbours[0].0 else { continue };
-        let used = page_memory_bytes(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
-        if 2 * used < page_memory_bytes(page.bytes.len(), page.rows.len()) {
-            for command in neighbours {
-                *command = Command::with_body_digest(
+    // Each run has distinct commands from one page, or is a single command with its own allocation.
+    for run in commands.chunk_by_mut(is_later_in_same_page) {
+        let Command(CommandStorage::InPage(page, _)) = &run[0] else { continue };
+        let used_bytes = page_memory_bytes(run.iter().map(Command::size_bytes).sum(), run.len());
+        let page_bytes = page_memory_bytes(page.bytes.len(), page.rows.len());
+        if 2 * used_bytes < page_bytes {
+            for command in run {
+                let own_copy = Command::with_body_digest(
                     command.head().into(),
                     command.body().into(),
                     command.body_digest(),
                 );
+                *command = own_copy;
             }
         }
     }

@@ -174,16 +174,18 @@ impl CheckpointTracker {
         if !self.can_become_stable(height) {
             return false;
         }
-        let Some(kept) = self.votes.get(&vote.voter) else { return true };
-        if let Some(known) = kept.get(&height) {
+        let Some(stored_by_height) = self.votes.get(&vote.voter) else { return true };
+        if let Some(stored) = stored_by_height.get(&height) {
             // A different vote for the same height may be evidence of equivocation.
-            return known.get() != vote;
+            return stored.get() != vote;
         }
         // Only the newest votes of each replica are kept.
-        kept.len() < KEPT_CHECKPOINT_VOTES || kept.keys().next().is_some_and(|oldest| *oldest < height)
+        let has_capacity = stored_by_height.len() < KEPT_CHECKPOINT_VOTES;
+        has_capacity || stored_by_height.keys().next().is_some_and(|oldest| *oldest < height)
     }
 
-    /// Counts a vote for which `is_new_vote` returned `true`.
+    /// Stores a new checkpoint vote, and creates the certificate if it completes a quorum. Returns whether
+    /// the vote was added, or repeats or contradicts the voter's earlier one for that height.
     pub(crate) fn count_vote(&mut self, vote: Verified<CheckpointVote>) -> TallyOutcome {
         let height = vote.get().checkpoint.height;
         let kept = self.votes.entry(vote.get().voter).or_default();
@@ -214,11 +216,8 @@ impl CheckpointTracker {
             return;
         };
         // At the end of an epoch it matters which replicas signed, so include all signatures.
-        let signature_count = if self.due.get(&height).is_some_and(|due| due.continuing_members.is_some()) {
-            votes.len()
-        } else {
-            quorum
-        };
+        let ends_epoch = self.due.get(&height).is_some_and(|due| due.continuing_members.is_some());
+        let signature_count = if ends_epoch { votes.len() } else { quorum };
         let signatures =
             votes.iter().take(signature_count).map(|vote| (vote.voter, vote.signature)).collect();
         let certificate = CheckpointCertificate { checkpoint: *checkpoint, signatures };
@@ -255,22 +254,22 @@ impl CheckpointTracker {
     /// times while there is no certificate.
     pub(crate) fn should_resend(&mut self, height: Height, now: Millis) -> bool {
         // The checkpoint no longer awaits a certificate, or the state that was voted for has been discarded.
-        if self.due.get(&height).is_none_or(|due| due.state.is_none()) {
+        if self.due.get(&height).is_none_or(|pending| pending.state.is_none()) {
             self.resend = None;
             return false;
         }
-        let due = now.plus(CHECKPOINT_RESEND_INTERVAL);
+        let next_due = now.plus(CHECKPOINT_RESEND_INTERVAL);
         match &mut self.resend {
             Some(resend) if resend.height == height => {
                 let is_due = now >= resend.due && resend.sent < MAX_CHECKPOINT_RESENDS;
                 if is_due {
-                    *resend = VoteRetransmission { height, sent: resend.sent + 1, due };
+                    *resend = VoteRetransmission { height, sent: resend.sent + 1, due: next_due };
                 }
                 is_due
             }
             Some(_) | None => {
                 // This is a new vote, so only start its timer.
-                self.resend = Some(VoteRetransmission { height, sent: 0, due });
+                self.resend = Some(VoteRetransmission { height, sent: 0, due: next_due });
                 false
             }
         }
@@ -297,18 +296,20 @@ impl CheckpointTracker {
     /// known. The checkpoint becomes stable if they match. Returns `None` if there is no such height.
     pub(crate) fn compare_next_certificate(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
-            let due = self.due.get(height)?;
+            let own_checkpoint = self.due.get(height)?;
+            // An epoch's last checkpoint also needs the signatures of enough members of the next committee.
             if !self.has_required_signers(certificate.get()) {
                 return None;
             }
-            Some((*height, certificate.get().clone(), due.qc.clone(), due.state?))
+            let own_state = own_checkpoint.state?;
+            Some((*height, certificate.get().clone(), own_checkpoint.qc.clone(), own_state))
         });
         let (height, certificate, qc, own_state) = comparable?;
         self.due.remove(&height);
         self.certified.remove(&height);
-        let certified = certificate.checkpoint.state;
+        let certified_state = certificate.checkpoint.state;
         let stable = Verified::new_unchecked(StableCheckpoint { certificate, qc });
-        if certified != own_state {
+        if certified_state != own_state {
             self.diverged = self.diverged.max(Some(height));
             return Some(CheckpointOutcome::Diverged(stable, own_state));
         }

@@ -174,8 +174,9 @@ impl EquivocationDetector {
         self.statements.retain(|slot, _| is_in_retained_range(*slot, current));
     }
 
-    /// Records a statement, and returns evidence if it conflicts with an earlier one from the same replica.
-    /// Unverified statements are never stored.
+    /// Records a signed statement, and returns evidence if its signer made a different one of the same kind
+    /// in the same slot (a view, and in PBFT a height). `current` is this replica's slot. A statement whose
+    /// signature the caller has not `checked` is compared, but never stored.
     pub(crate) fn record_statement(
         &mut self,
         current: Slot,
@@ -200,8 +201,8 @@ impl EquivocationDetector {
         if known.body == statement.body || self.is_report_suppressed(signer, offence, slot) {
             return None;
         }
-        let [first, second] =
-            [known, &statement].map(|statement| statement.to_signed_statement(&self.committee));
+        let first = known.to_signed_statement(&self.committee);
+        let second = statement.to_signed_statement(&self.committee);
         // Evidence needs a valid signature, so do the check that the caller skipped.
         if checked == SignatureVerified::No
             && check_signature(&self.committee, signer, &second.bytes, &second.signature).is_err()
@@ -213,7 +214,8 @@ impl EquivocationDetector {
     }
 
     /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
-    /// signer to propose.
+    /// signer to propose. Returns `None` if the offence was already reported, the limit on reports is
+    /// reached, or the certificates are too large.
     pub(crate) fn invalid_certificate_evidence(&mut self, proposal: &Proposal) -> Option<Evidence> {
         let statement = SlotStatement::from_proposal(proposal);
         let offender = statement.signer;

@@ -60,7 +60,7 @@ enum ProposalWait {
 /// A vote cast by this replica, and the peers whose matching votes are still outstanding.
 #[derive(Clone)]
 struct VoteRound {
-    ballot: VoteKey,
+    vote_key: VoteKey,
     since: Millis,
     awaited: Vec<ReplicaIndex>,
 }
@@ -127,17 +127,19 @@ impl ConductObserver {
         &self.counts
     }
 
-    /// Counts a handled message from a peer (rule CONS-O1). `timer` is the current view timeout.
+    /// Updates a peer's conduct counters and attendance after one of its messages was handled (rule CONS-O1).
+    /// `refused` is the reason if the message was rejected.
     pub(crate) fn record_message(
         &mut self,
         now: Millis,
-        timer: Millis,
+        view_timeout: Millis,
         from: ReplicaIndex,
         received: ObservedMessage,
         refused: Option<InputRejection>,
     ) {
         // Only other members of the committee are observed.
-        if from == self.me || from.as_usize() >= self.votes.len() {
+        let is_member = from.as_usize() < self.votes.len();
+        if from == self.me || !is_member {
             return;
         }
         let counter = if matches!(received, ObservedMessage::Batch) {
@@ -153,33 +155,34 @@ impl ConductObserver {
             self.attendance.record_peer_abandoned_view(from);
         }
         // A vote that was rejected only for its timing still shows that the peer votes.
-        if let ObservedMessage::Vote(ballot) = received
+        if let ObservedMessage::Vote(vote_key) = received
             && !refused.is_some_and(InputRejection::proves_faulty_sender)
         {
-            self.record_vote(now, timer, from, ballot);
+            self.record_vote(now, view_timeout, from, vote_key);
         }
     }
 
-    /// Records a peer's vote, and counts its delay if its round is being timed (rule CONS-O2). `timer` is the
-    /// current view timeout.
-    fn record_vote(&mut self, now: Millis, timer: Millis, from: ReplicaIndex, ballot: VoteKey) {
-        let (_, slot) = ballot;
+    /// Records a peer's vote (rule CONS-O2). If this replica cast the same vote earlier and has been timing
+    /// the peers since (a round), the delay is added to the peer's conduct counters.
+    fn record_vote(&mut self, now: Millis, view_timeout: Millis, from: ReplicaIndex, vote_key: VoteKey) {
+        let (_, slot) = vote_key;
         self.close_rounds(now);
-        self.remember_vote(from, ballot);
+        self.remember_vote(from, vote_key);
         self.attendance.record_vote(from, slot);
-        let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot) else { return };
+        let Some(round) = self.rounds.iter_mut().rfind(|round| round.vote_key == vote_key) else { return };
         let Some(index) = round.awaited.iter().position(|peer| *peer == from) else { return };
         let delay = elapsed(round.since, now);
         round.awaited.swap_remove(index);
         self.counts.add(from, ConductCounter::VotesAwaited, 1);
         self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
-        self.counts.add(from, ConductCounter::VotesLate, is_late(delay, timer).into());
+        self.counts.add(from, ConductCounter::VotesLate, is_late(delay, view_timeout).into());
     }
 
-    /// Starts timing the peers' votes after this replica has voted (rule CONS-O2).
-    pub(crate) fn start_timing_votes(&mut self, now: Millis, ballot: VoteKey) {
+    /// Starts a round after this replica has voted, which measures how long each peer takes to cast the same
+    /// vote (rule CONS-O2).
+    pub(crate) fn start_timing_votes(&mut self, now: Millis, vote_key: VoteKey) {
         self.close_rounds(now);
-        let (_, own_slot) = ballot;
+        let (_, own_slot) = vote_key;
         // Expect a vote from each peer that has not voted in this slot or a later one.
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
             if peer != self.me && votes.iter().all(|(_, slot)| *slot < own_slot) {
@@ -192,23 +195,23 @@ impl ConductObserver {
             let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
             let mut awaited = Vec::new();
             for (peer, votes) in peers {
-                if votes.contains(&ballot) {
-                    // The peer voted before this replica did, so its vote counts without any delay.
+                if votes.contains(&vote_key) {
+                    // `VotesAwaited` counts every sampled vote. This one arrived early, so it adds no delay.
                     self.counts.add(peer, ConductCounter::VotesAwaited, 1);
                 } else {
                     awaited.push(peer);
                 }
             }
-            self.rounds.push_back(VoteRound { ballot, since: now, awaited });
+            self.rounds.push_back(VoteRound { vote_key, since: now, awaited });
         }
     }
 
-    fn remember_vote(&mut self, peer: ReplicaIndex, ballot: VoteKey) {
+    fn remember_vote(&mut self, peer: ReplicaIndex, vote_key: VoteKey) {
         let votes = &mut self.votes[peer.as_usize()];
         if votes.len() == REMEMBERED_VOTES {
             votes.pop_front();
         }
-        votes.push_back(ballot);
+        votes.push_back(vote_key);
     }
 
     /// Closes the rounds that have timed out, and counts their missing votes as withheld. Every round stays
@@ -231,15 +234,25 @@ impl ConductObserver {
             ProposalWait::Missed(missed) if missed == view => return,
             // The wait continues, so keep its start time.
             ProposalWait::Awaited(awaited, _) if awaited == view && is_waiting => return,
-            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) if is_waiting => {
-                ProposalWait::Awaited(view, now)
+            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => {
+                if is_waiting {
+                    ProposalWait::Awaited(view, now)
+                } else {
+                    ProposalWait::Idle
+                }
             }
-            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => ProposalWait::Idle,
         };
     }
 
-    /// Records a valid new proposal (rule CONS-O3). `timer` is the current view timeout.
-    pub(crate) fn record_proposal(&mut self, now: Millis, timer: Millis, view: View, leader: ReplicaIndex) {
+    /// Ends the wait for this view's proposal, and counts the leader's turn as on time or late (rule
+    /// CONS-O3). A proposal that this replica was not waiting for is on time.
+    pub(crate) fn record_proposal(
+        &mut self,
+        now: Millis,
+        view_timeout: Millis,
+        view: View,
+        leader: ReplicaIndex,
+    ) {
         let waited = match self.turn {
             // This view's proposal already counts as withheld.
             ProposalWait::Missed(missed) if missed == view => return,
@@ -247,7 +260,10 @@ impl ConductObserver {
             ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => Millis::ZERO,
         };
         self.turn = ProposalWait::Idle;
-        self.count_leader_turn(leader, is_late(waited, timer).then_some(ConductCounter::ProposalsLate));
+        self.count_leader_turn(
+            leader,
+            is_late(waited, view_timeout).then_some(ConductCounter::ProposalsLate),
+        );
     }
 
     /// Records that the replica has abandoned `view` (rule CONS-O3).
@@ -273,8 +289,8 @@ const fn elapsed(since: Millis, now: Millis) -> Millis {
     Millis::new(now.as_millis().saturating_sub(since.as_millis()))
 }
 
-fn is_late(waited: Millis, timer: Millis) -> bool {
-    waited.times(2) > timer
+fn is_late(waited: Millis, view_timeout: Millis) -> bool {
+    waited.times(2) > view_timeout
 }
 
 #[cfg(test)]

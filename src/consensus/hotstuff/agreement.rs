@@ -104,19 +104,19 @@ impl Agreement for Machine<HotStuff> {
     }
 
     /// Times out of the view if its timer has expired. If the replica has timed out already, resends that
-    /// timeout.
+    /// timeout. Also rebroadcasts the oldest pending commands, in case the peers lack them.
     fn handle_timer(&mut self, now: Millis) {
         if !self.protocol.pacemaker.timer_expired(now) {
             return;
         }
         // A leader that missed its last turn is expected to miss this one too. That is no sign that peers
         // lack commands, so do not rebroadcast them.
-        if self.protocol.pacemaker.is_leader_unresponsive() && self.time_out() {
+        let was_miss_expected = self.protocol.pacemaker.is_leader_unresponsive();
+        let has_signed_new_timeout = self.time_out();
+        if was_miss_expected && has_signed_new_timeout {
             return;
         }
-        if !self.time_out()
-            && let Some(timeout) = self.protocol.safety.last_timeout().cloned()
-        {
+        if !has_signed_new_timeout && let Some(timeout) = self.protocol.safety.last_timeout().cloned() {
             // HS-P3: resend the stored timeout, and the vote that the leader may have missed.
             let vote = self.own_vote_in(timeout.view).cloned();
             self.outputs.extend(vote.map(|vote| Output::Broadcast(Message::Vote(vote))));
@@ -125,9 +125,11 @@ impl Agreement for Machine<HotStuff> {
         self.rebroadcast_oldest_commands();
     }
 
+    /// Takes protocol steps until none is possible, and then starts or stops the view timer.
     fn advance(&mut self, now: Millis) {
         while self.try_vote() || self.try_certify() || self.try_join_timeout() || self.try_propose() {}
-        // CONS-O3: a peer's command does not count, because it may not have reached the leader.
+        // CONS-O3: the leader is judged on its delay only while it has work and has not proposed. A peer's
+        // command does not count as work, because it may not have reached the leader.
         let awaits_proposal = self.protocol.candidate.is_none()
             && (self.pending.has_pending_from(self.me) || self.certificates_show_pending_work());
         self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
@@ -216,7 +218,8 @@ impl Agreement for Machine<HotStuff> {
     /// Applies a verified quorum certificate: raises the highest QC, advances the view, and commits any
     /// blocks whose commit rule `qc` satisfies (rules HS-V2, HS-P1, HS-C1).
     fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>) {
-        if !self.protocol.safety.raise_high_qc(qc) {
+        let is_new_highest = self.protocol.safety.raise_high_qc(qc);
+        if !is_new_highest {
             return;
         }
         if self.enter_view_after(qc.get().view) {
@@ -257,6 +260,8 @@ impl Agreement for Machine<HotStuff> {
         }
     }
 
+    /// Returns what a checkpoint record must hold so that this replica never contradicts its own signatures
+    /// after a restart: its last signed messages, and its highest quorum and timeout certificates.
     fn safety_state_to_store(&self) -> ProtocolSafetyState {
         let HotStuff { safety, pacemaker, own_proposal, .. } = &self.protocol;
         ProtocolSafetyState::HotStuff(Box::new(HotStuffSafety {

@@ -29,8 +29,9 @@ impl Machine<HotStuff> {
         self.reply_to_lagging_peer(now, to, [newest]);
     }
 
-    /// Verifies a proposal and applies its certificates. The first valid proposal of the current view becomes
-    /// the candidate for this replica's vote.
+    /// Verifies a proposal and applies its certificates: `justify`, the quorum certificate of the block's
+    /// parent, and `entry`, the timeout certificate with which the leader entered the view. The first valid
+    /// proposal of the current view becomes the candidate for this replica's vote.
     pub(super) fn handle_proposal(
         &mut self,
         now: Millis,
@@ -119,8 +120,8 @@ impl Machine<HotStuff> {
             SlotStatement::from_quorum_certificate(StatementKind::Vote, &tc.high_qc),
             SignatureVerified::Yes,
         );
-        let mine = tc.timeouts.iter().any(|timeout| timeout.signer == self.me);
-        if mine && !self.protocol.safety.timed_out_at_or_after(tc.view) {
+        let has_own_timeout = tc.timeouts.iter().any(|timeout| timeout.signer == self.me);
+        if has_own_timeout && !self.protocol.safety.timed_out_at_or_after(tc.view) {
             self.mark_journal_lost(tc.view);
         }
         self.detect_lost_journal_in_qc(StatementKind::Vote, &tc.high_qc);
@@ -170,7 +171,8 @@ impl Machine<HotStuff> {
     }
 
     /// Applies the certificates in a peer's timeout message, and counts the timeout if it is for the current
-    /// view.
+    /// view. A peer that is behind receives this replica's highest quorum certificate (QC) and timeout
+    /// certificate (TC).
     pub(super) fn handle_timeout(
         &mut self,
         now: Millis,
@@ -196,10 +198,12 @@ impl Machine<HotStuff> {
         }
         // A peer in the same view with an older QC may be waiting for a commit that the other, now idle,
         // replicas have seen.
-        if timeout.view < self.view() || timeout.high_qc.view < self.protocol.safety.high_qc().get().view {
+        let has_older_qc = timeout.high_qc.view < self.protocol.safety.high_qc().get().view;
+        let is_for_past_view = timeout.view < self.view();
+        if is_for_past_view || has_older_qc {
             self.reply_with_certificates(now, from);
         }
-        if timeout.view < self.view() {
+        if is_for_past_view {
             return Ok(());
         }
         if timeout.view > self.view() {

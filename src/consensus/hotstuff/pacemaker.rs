@@ -122,7 +122,8 @@ impl Pacemaker {
         self.size.leader(view)
     }
 
-    /// Enters the view after `certified`, the view of a verified certificate (rule HS-P1). Returns whether
+    /// Enters the view after `certified`, the view of a verified certificate, unless that is not later than
+    /// the current one (rule HS-P1). Stops the timer and drops the timeouts of earlier views. Returns whether
     /// the view increased.
     pub(super) fn enter_view_after(&mut self, certified: View) -> bool {
         let next = certified.next();
@@ -146,15 +147,19 @@ impl Pacemaker {
         self.last_commit_view = self.last_commit_view.max(view);
     }
 
-    /// Starts the view timer unless it is already running.
+    /// Starts the view timer unless it is already running. The timer expires at once if the leader is
+    /// presumed down.
     pub(super) fn start_timer(&mut self, now: Millis) {
         if self.deadline.is_none() {
             self.record_view_duration(now);
-            let silence = self.silent.get_mut(&self.size.leader(self.view));
-            // If a leader has sent nothing since it missed a turn, its absence is timed from its next turn.
-            let last_seen = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
-            // HS-P7: a silent leader that sends no messages at all is presumed down.
-            self.skips_leader = self.is_leader_unresponsive() && last_seen.plus(self.times.base) <= now;
+            let leader_last_seen = match self.silent.get_mut(&self.size.leader(self.view)) {
+                // If the leader has sent nothing since it missed a turn, its absence is timed from now.
+                Some(record) => *record.last_seen.get_or_insert(now),
+                None => now,
+            };
+            // HS-P7: a leader that missed its turn and sends no messages at all is presumed down.
+            let is_leader_absent = leader_last_seen.plus(self.times.base) <= now;
+            self.skips_leader = self.is_leader_unresponsive() && is_leader_absent;
             let timeout = if self.skips_leader { ABSENT_LEADER_TIMER } else { self.current_view_timeout() };
             self.deadline = Some(now.plus(timeout));
         }
@@ -175,27 +180,31 @@ impl Pacemaker {
         self.previous_view_succeeded = true;
     }
 
-    /// Records the duration of the previous view, if it succeeded, at the start of a new view.
+    /// Measures the previous view at the start of a new one, if it succeeded. Only the slowest view of the
+    /// current and of the previous leader rotation is kept. In a rotation, each replica leads one view.
     fn record_view_duration(&mut self, now: Millis) {
-        let Some(started_at) = self.timer_started_at.replace(now) else { return };
-        if !std::mem::take(&mut self.previous_view_succeeded) {
+        let Some(previous_start) = self.timer_started_at.replace(now) else { return };
+        if !self.previous_view_succeeded {
             return;
         }
+        self.previous_view_succeeded = false;
         // At least 1 ms, because zero means that no view has been measured.
-        let took = Millis::new(now.as_millis().saturating_sub(started_at.as_millis()).max(1));
-        // `slowest` holds the slowest view of the current leader rotation, then that of the previous one.
-        let round = self.view.number() / self.size.replicas() as u64;
-        if round != self.round {
-            self.slowest = [Millis::ZERO, self.slowest[0]];
-            self.round = round;
+        let took = Millis::new(now.as_millis().saturating_sub(previous_start.as_millis()).max(1));
+        let rotation = self.view.number() / self.size.replicas() as u64;
+        let [slowest_in_current, slowest_in_previous] = &mut self.slowest;
+        if rotation != self.round {
+            self.round = rotation;
+            *slowest_in_previous = *slowest_in_current;
+            *slowest_in_current = Millis::ZERO;
         }
-        self.slowest[0] = took.max(self.slowest[0]);
+        *slowest_in_current = took.max(*slowest_in_current);
     }
 
     /// Returns the view timeout right after a commit. It adapts to recent view durations, and never exceeds
     /// the initial timeout.
     pub(super) fn base_timeout(&self) -> Millis {
-        let slowest = self.slowest[0].max(self.slowest[1]);
+        let [in_current_rotation, in_previous_rotation] = self.slowest;
+        let slowest = in_current_rotation.max(in_previous_rotation);
         let longest = self.timer_adjustment.max_base_timeout(self.times);
         if slowest == Millis::ZERO {
             // No view has been measured yet.

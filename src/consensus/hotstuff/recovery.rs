@@ -30,7 +30,9 @@ impl Machine<HotStuff> {
                 let block = self.tree.get(block).ok_or(RecoveryError::MissingBlock(block))?;
                 self.signer.recover_signed_slot(StatementKind::Proposal, Slot::for_view(block.view()));
                 let proposal = proposal.with_block(Arc::clone(block));
-                self.recover_certificates([], proposal.entry.clone());
+                if let Some(tc) = proposal.entry.clone() {
+                    self.protocol.pacemaker.store_tc_if_higher(&Verified::new_unchecked(tc));
+                }
                 self.protocol.own_proposal = Some(proposal);
             }
             ConsensusRecord::Vote { vote, entry, high_qc } => {
@@ -41,11 +43,12 @@ impl Machine<HotStuff> {
                 self.signer.recover_signed_slot(StatementKind::Vote, Slot::for_view(vote.view));
                 self.protocol.safety.recover_vote(vote);
                 self.protocol.safety.raise_lock(self.committee.protocol(), locked_view);
-                let entry = match entry {
+                // The view was entered with the certificate in the block, or with a timeout certificate.
+                let entry_tc = match entry {
                     VoteEntry::Justification => None,
                     VoteEntry::Timeout(tc) => Some(tc),
                 };
-                self.recover_certificates(high_qc.into_iter().chain([justify]), entry);
+                self.recover_certificates(high_qc.into_iter().chain([justify]), entry_tc);
             }
             ConsensusRecord::Timeout(timeout) => {
                 self.check_own_signer(timeout.sender)?;
@@ -62,6 +65,8 @@ impl Machine<HotStuff> {
     }
 
     /// Restores the signed messages and certificates that a checkpoint record holds (rule CONS-K3).
+    /// `proposed` is the last view in which this replica proposed, and `forgotten` the highest view for which
+    /// its journal is known to be lost. Fails if a message was signed by another replica.
     pub(super) fn recover_safety_state(&mut self, safety: HotStuffSafety) -> Result<(), RecoveryError> {
         let HotStuffSafety { vote, timeout, proposal, proposed, checkpoints, high_qc, high_tc, forgotten } =
             safety;
@@ -78,8 +83,8 @@ impl Machine<HotStuff> {
         self.signer.recover_signed_slot(StatementKind::Proposal, Slot::for_view(proposed));
         checkpoints.into_iter().try_for_each(|vote| self.recover_checkpoint(vote))?;
         self.lost_journal_view = self.lost_journal_view.max(forgotten);
-        if let Some((block, proposal)) = proposal
-            && let Some(block) = self.tree.get(block)
+        if let Some((block_id, proposal)) = proposal
+            && let Some(block) = self.tree.get(block_id)
         {
             self.protocol.own_proposal = Some(proposal.with_block(Arc::clone(block)));
         }
@@ -90,6 +95,8 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
+    /// Restores quorum certificates and a timeout certificate, which were verified before they were
+    /// journaled.
     fn recover_certificates(
         &mut self,
         qcs: impl IntoIterator<Item = QuorumCertificate>,
@@ -103,8 +110,8 @@ impl Machine<HotStuff> {
         }
     }
 
-    /// Enters the view after the highest certificate, and returns this replica's messages from that view for
-    /// resending.
+    /// Enters the view after the highest certificate, counts this replica's own messages again, and commits
+    /// or fetches the certified blocks. Returns its messages from that view for resending.
     pub(super) fn resume_view(&mut self) -> Vec<Message> {
         let HotStuff { safety, pacemaker, votes, candidate, own_proposal } = &mut self.protocol;
         let high_tc_view = pacemaker.high_tc().map_or(View::ZERO, |tc| tc.get().view);
@@ -132,6 +139,7 @@ impl Machine<HotStuff> {
             safety.last_timeout().filter(|timeout| timeout.view == view).cloned().map(Message::Timeout),
         ];
 
+        // Fetch the highest certified block if it or an ancestor is missing.
         let high_qc = safety.high_qc().clone();
         if self.tree.path_from_tip(high_qc.get().block).is_none() {
             self.fetch.set_target(&high_qc);

@@ -85,8 +85,9 @@ impl Machine<HotStuff> {
         true
     }
 
-    /// Votes for the current view's proposal once its parent block is available (rules HS-V1, HS-V2, HS-V3).
-    /// Returns whether it voted.
+    /// Votes for the current view's proposal (the candidate), unless this replica has already voted or timed
+    /// out in the view, or its lock forbids the vote (rules HS-V1, HS-V2, HS-V3). Missing ancestors are
+    /// fetched first. Returns whether it voted.
     pub(super) fn try_vote(&mut self) -> bool {
         if self.is_signing_disabled() {
             return false;
@@ -135,8 +136,9 @@ impl Machine<HotStuff> {
     /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view. Returns
     /// whether it did.
     pub(super) fn try_certify(&mut self) -> bool {
-        // No view follows the highest one, so its certificate would be formed again and again.
-        if self.view().next() == self.view() {
+        // View numbers saturate, so the certificate of the highest view would be formed again and again.
+        let is_highest_possible_view = self.view().next() == self.view();
+        if is_highest_possible_view {
             return false;
         }
         if let Some(qc) = self.protocol.votes.certificate(Slot::for_view(self.view())) {

@@ -94,8 +94,11 @@ async fn event_loop(
                 Some(request) => task.serve_batch(request, &mut requests)?,
                 None => return Ok(()),
             },
-            () = tokio::time::sleep_until(timer), if !task.is_application_behind() => task.pass_input_to_core(None, Input::Timer),
+            () = tokio::time::sleep_until(timer), if !task.is_application_behind() => {
+                task.pass_local_input_to_core(Input::Timer);
+            }
             _ = housekeeping.tick() => task.run_housekeeping(&status),
+            // The application has capacity for one of the events that are waiting for it.
             permit = events.reserve(), if !task.backlog.is_empty() => match (permit, task.backlog.pop()) {
                 (Ok(permit), Some(event)) => permit.send(event),
                 (Ok(_), None) => {}
@@ -103,6 +106,7 @@ async fn event_loop(
             },
         }
         task.throttle_invalid_sender(&mut inbox);
+        // Handle the other inputs that are ready, but limit how long the outputs have to wait for them.
         let iteration_start = Instant::now();
         for _ in 0..MAX_INPUTS_PER_ITERATION {
             // Alternate between peer messages and application requests, so that neither starves the other.

@@ -185,13 +185,16 @@ fn header_checksum(salt: &Salt, covered: &[u8]) -> [u8; 8] {
 
 /// Returns the salted checksum of `covered`, which is a record's header followed by its payload.
 fn record_checksum(salt: &Salt, mode: ChecksumMode, covered: &[u8]) -> RecordChecksum {
+    /// Separates record checksums from the other digests that use the same salt.
+    const DOMAIN: u8 = b's';
     let digest = match mode {
-        ChecksumMode::Bytes => salt.digest(b's', covered),
+        ChecksumMode::Bytes => salt.digest(DOMAIN, covered),
         // Hashing a large payload with XXH3 first costs a tenth of SHA-256.
         ChecksumMode::Checksum => {
             let (head, payload) = covered.split_at(RECORD_HEAD_BYTES);
-            salt.digest(b's', &[head, &XxHash3_128::oneshot(payload).to_le_bytes()].concat())
+            salt.digest(DOMAIN, &[head, &XxHash3_128::oneshot(payload).to_le_bytes()].concat())
         }
     };
+    // The checksum is a prefix of the digest.
     std::array::from_fn(|index| digest.as_bytes()[index])
 }

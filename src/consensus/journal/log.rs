@@ -93,19 +93,23 @@ impl<D: Disk> Journal<D> {
         config: JournalConfig,
         mut visit: impl FnMut(JournalEntry<'_>),
     ) -> Result<(Self, JournalRecovery), JournalOpenError> {
+        const NO_SEGMENT: u64 = 0;
+        const FIRST_SEGMENT: u64 = 1;
         let mut recovery = JournalRecovery::default();
         let end = read_all_segments(&disk, config.identity, &mut |entry| {
             recovery.entries += 1;
             visit(entry);
         })?;
-        // Segments are numbered from 1, so segment 0 means that there is none yet.
-        let (segment, salt) =
-            end.salts.last_key_value().map_or((0, config.salt), |(segment, salt)| (*segment, *salt));
-        recovery.first_segment = end.salts.first_key_value().map_or(1, |(first, _)| *first);
+        let (segment, salt) = match end.salts.last_key_value() {
+            Some((last_segment, salt)) => (*last_segment, *salt),
+            None => (NO_SEGMENT, config.salt),
+        };
+        recovery.first_segment = end.salts.first_key_value().map_or(FIRST_SEGMENT, |(first, _)| *first);
         recovery.segments = end.salts.len() as u64;
         let has_marker_file = disk.list()?.iter().any(|name| name == JOURNAL_MARKER_FILE);
-        // JOURNAL-10: the marker file or a removed segment proves that there once were records.
-        if recovery.entries == 0 && (has_marker_file || recovery.first_segment > 1) {
+        // JOURNAL-10: the marker file is created after the first sync. It or a removed segment proves that
+        // there once were records.
+        if recovery.entries == 0 && (has_marker_file || recovery.first_segment > FIRST_SEGMENT) {
             return Err(JournalOpenError::Lost);
         }
         let mut journal = Self {
@@ -136,7 +140,7 @@ impl<D: Disk> Journal<D> {
             (None, None) => {}
         }
         recovery.torn = end.torn;
-        if segment == 0 {
+        if segment == NO_SEGMENT {
             journal.create_segment()?;
         } else {
             // JOURNAL-7: a killed process may have left entries that it never synced.
@@ -189,7 +193,16 @@ impl<D: Disk> Journal<D> {
             <= self.segment_bytes()
     }
 
-    /// Appends an entry whose payload `write` adds to the record buffer. Starts a new segment if necessary.
+    /// Returns how many bytes to skip in `buffer` so that the next record's address is aligned like its file
+    /// offset, which direct I/O needs. Growing the buffer or starting a new segment breaks the alignment,
+    /// which only costs an extra copy.
+    fn direct_io_padding(&self, buffer: &[u8]) -> usize {
+        let file_offset = usize::try_from(self.offset).expect("a segment fits into memory");
+        file_offset.wrapping_sub(buffer.as_ptr().addr()) % DIRECT_IO_ALIGNMENT
+    }
+
+    /// Appends an entry whose payload `write` adds to the record buffer, and returns its location. Starts a
+    /// new segment if necessary.
     fn append_with(
         &mut self,
         kind: u8,
@@ -197,11 +210,8 @@ impl<D: Disk> Journal<D> {
     ) -> Result<EntryLocation, JournalError> {
         self.ensure_not_failed()?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        // Direct I/O needs the record's address to be aligned like its file offset, so pad the buffer's
-        // start. Growing the buffer or starting a new segment breaks the alignment, which only costs an extra
-        // copy.
-        let file_offset = usize::try_from(self.offset).expect("a segment fits into memory");
-        let start = file_offset.wrapping_sub(buffer.as_ptr().addr()) % DIRECT_IO_ALIGNMENT;
+        // The record is built at `start`, after padding. Its header is filled in last.
+        let start = self.direct_io_padding(&buffer);
         buffer.resize(start + RECORD_HEAD_BYTES, 0);
         write(&mut buffer);
         let payload = &buffer[start + RECORD_HEAD_BYTES..];
@@ -218,12 +228,10 @@ impl<D: Disk> Journal<D> {
             self.create_segment().map_err(|error| self.mark_failed(error))?;
         }
         let location = EntryLocation { segment: self.segment, offset: self.offset, payload_bytes };
+        // A large payload goes through a fast hash first. A small one is covered byte for byte.
+        let is_large = payload_bytes >= self.fast_hash_threshold;
         let head = JournalRecordHeader {
-            sealing: if payload_bytes >= self.fast_hash_threshold {
-                ChecksumMode::Checksum
-            } else {
-                ChecksumMode::Bytes
-            },
+            sealing: if is_large { ChecksumMode::Checksum } else { ChecksumMode::Bytes },
             payload_bytes,
             kind,
             sequence: self.sequence + 1,

@@ -126,14 +126,15 @@ pub(super) fn read_all_segments<D: Disk>(
         }
         let bytes = read_segment_file(disk, &file)?;
         let is_last = segment == last;
+        // A crash can interrupt the creation of the last segment, which has no records yet (JOURNAL-2). It
+        // must follow another segment or be segment 1, because the last one with records is never removed
+        // (JOURNAL-9).
+        let has_no_records = bytes.len() <= SEGMENT_HEADER_BYTES;
+        let lacks_predecessor = segment == first && segment != 1;
+        let may_be_half_created = is_last && has_no_records && !lacks_predecessor;
         let header = match JournalSegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            // A crash interrupted the creation of the last segment, which has no records yet (JOURNAL-2). It
-            // must follow another segment or be segment 1, because the last one with records is never removed
-            // (JOURNAL-9).
-            Err(HeaderError::Malformed)
-                if is_last && bytes.len() <= SEGMENT_HEADER_BYTES && (segment > first || segment == 1) =>
-            {
+            Err(HeaderError::Malformed) if may_be_half_created => {
                 end.headerless_segment = Some(segment);
                 end.torn = Some(TornTail { file, offset: 0, bytes: bytes.len() as u64 });
                 break;
@@ -193,7 +194,8 @@ fn read_records(
     end.offset = at as u64;
 }
 
-/// Classifies any data after the last valid record as a torn write or as corruption (JOURNAL-6).
+/// Classifies any data in the segment `bytes` after the last valid record (JOURNAL-6). A torn write is stored
+/// in `end`, and corruption is returned as an error. `is_last` is set for the journal's last segment.
 fn classify_tail(
     end: &mut JournalEnd,
     bytes: &[u8],
@@ -205,10 +207,11 @@ fn classify_tail(
     if at == bytes.len() {
         return Ok(());
     }
-    let missing = end.sequence + 1;
-    // Only an unsynced record can be torn. A segment is synced before the next one is created.
-    if !is_last || was_durable(&bytes[at..], salt, missing) {
-        let damage = JournalDamage::Record { sequence: missing };
+    let invalid_sequence = end.sequence + 1;
+    // Only an unsynced record can be torn. A segment is synced before the next one is created, and the header
+    // of a later record may show that this one was synced.
+    if !is_last || was_durable(&bytes[at..], salt, invalid_sequence) {
+        let damage = JournalDamage::Record { sequence: invalid_sequence };
         return Err(JournalOpenError::Damaged { file, offset: end.offset, damage });
     }
     end.torn = Some(TornTail { file, offset: end.offset, bytes: (bytes.len() - at) as u64 });

@@ -39,10 +39,12 @@ where
         }
     }
 
-    /// Closes the epoch with `state` as the application's final state (rule CONS-E4).
+    /// Closes the epoch with `state` as the application's final state, and stops all further signing (rule
+    /// CONS-E4). Returns this replica's checkpoint vote for that state, with the last committed block's
+    /// certificate. The result may be sent only after all outputs so far are durable.
     ///
-    /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
-    /// lost earlier, because the replica then has no record of its earlier signatures.
+    /// Returns `None` if the replica has already signed a conflicting checkpoint, or if it lost its journal
+    /// and so has no record of its earlier signatures.
     pub(crate) fn close(&mut self, state: SnapshotId) -> Option<ClosingStatement> {
         if self.lost_journal_view.is_some_and(|view| view != CLOSED_EPOCH_VIEW) {
             return None;
@@ -64,12 +66,12 @@ where
         let vote = self.signer.checkpoint_votes().find(|vote| vote.checkpoint == checkpoint)?.clone();
         // The block's certificate is in the tree, or in the checkpoint that the tree started from. If neither
         // has it, the block is genesis.
-        let stable = self
+        let checkpoint_qc = self
             .checkpoints
             .stable_checkpoint()
             .map(|stable| &stable.get().qc)
             .filter(|qc| qc.block == block);
-        let qc = self.tree.tip_certificate().or(stable).cloned();
+        let qc = self.tree.tip_certificate().or(checkpoint_qc).cloned();
         Some(ClosingStatement { vote, qc: qc.unwrap_or_else(|| QuorumCertificate::genesis(&self.committee)) })
     }
 
@@ -107,7 +109,8 @@ where
         }
     }
 
-    /// Verifies and counts a checkpoint vote, and sends the stable checkpoint to a voter that lacks it.
+    /// Verifies and counts a checkpoint vote, and sends the stable checkpoint to a voter that lacks it. Fails
+    /// if the signature is invalid, or if the voter has signed a different checkpoint for that height.
     pub(super) fn handle_checkpoint_vote(
         &mut self,
         now: Millis,
@@ -241,7 +244,7 @@ where
         chunks: ChunkResponse,
     ) -> Result<(), InputRejection> {
         match self.transfer.receive_chunks(from, chunks) {
-            // The response was valid, whether or not it had new chunks.
+            // `Yes` means that a missing chunk was stored, and `Again` that all chunks were already known.
             ChunkResponseOutcome::Yes | ChunkResponseOutcome::Again => {}
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
             ChunkResponseOutcome::False => return Err(InputRejection::FalseChunk),
@@ -264,6 +267,7 @@ where
         self.apply_qc(&Verified::new_unchecked(qc));
         self.checkpoints.set_stable(checkpoint.clone());
         self.checkpoints.record_install(height);
+        // The journal restates the consensus state with the checkpoint, so that older records can be removed.
         let restated = self.state_for_checkpoint_record();
         self.outputs.push_back(Output::Install { checkpoint: checkpoint.into_inner(), snapshot, restated });
         self.resume_after_checkpoint();

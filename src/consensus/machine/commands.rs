@@ -31,6 +31,7 @@ where
     ) -> Result<(), InputRejection> {
         match self.pending.insert(self.me, class, command.clone()) {
             MempoolAdmission::Waits => {
+                // The command is new, and now waits for a block.
                 self.broadcast_command(command);
                 Ok(())
             }

@@ -279,7 +279,9 @@ impl<P> Machine<P> {
         to: ReplicaIndex,
         messages: impl IntoIterator<Item = Message>,
     ) {
-        if self.rate_limiter.try_admit_response(now, to, ResponseKind::Certificates, 0) {
+        // These messages are small, so only their frequency is limited.
+        let charged_bytes = 0;
+        if self.rate_limiter.try_admit_response(now, to, ResponseKind::Certificates, charged_bytes) {
             self.outputs.extend(messages.into_iter().map(|message| Output::Send { to, message }));
         }
     }
@@ -306,6 +308,7 @@ where
             // Queued commands are acted on at the next input of another kind.
             Input::Queue(class, command) => return self.handle_submission(class, command),
             Input::QueueAll(commands) => return self.handle_submissions(commands),
+            // This input only triggers the steps below, for the commands that were queued.
             Input::Seal => Ok(()),
             Input::PeerConnected(peer) => {
                 self.observer.attendance.record_reconnect(peer);
@@ -328,6 +331,7 @@ where
                 self.checkpoints.record_install(height);
                 Ok(())
             }
+            // Another process signs with this replica's key, so this one must stop signing.
             Input::KeyInUse => {
                 self.key_in_use = true;
                 Ok(())

@@ -51,6 +51,7 @@ where
             | ConsensusRecord::Timeout(_)
             | ConsensusRecord::Pbft(_) => self.recover(record)?,
             ConsensusRecord::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
+            // An earlier journal was lost, along with signatures from this view.
             ConsensusRecord::Forgotten(view) => {
                 self.lost_journal_view = self.lost_journal_view.max(Some(view));
             }
@@ -61,8 +62,9 @@ where
         Ok(None)
     }
 
-    /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
-    /// state.
+    /// Replays a checkpoint record, which is the journal's copy of a stable checkpoint, the blocks above it,
+    /// and what this replica had signed (rule CONS-K3). State that earlier records have already advanced
+    /// further is kept.
     pub(crate) fn replay_checkpoint_record(
         &mut self,
         record: RecoveredCheckpointRecord,

@@ -48,9 +48,11 @@ impl BlockSizeLimit {
         self.bytes
     }
 
-    /// Returns the average number of bytes per block that an honest leader is guaranteed to give to a
-    /// submitter with a backlog of commands. `commits` is the number of commits since views last failed. It
-    /// bounds the result because the leader's block size limit may have shrunk further than this replica's.
+    /// Returns the average number of bytes per block that an honest leader is guaranteed to give to each of
+    /// `submitters` that has a backlog of commands.
+    ///
+    /// A leader shrinks its block size limit when views fail, and raises it again with each commit. `commits`
+    /// is the number of commits since a view last failed, or `None` if none has.
     pub(crate) fn fair_share_bytes(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown_bytes = match commits {
             // The leader's limit may have shrunk to the minimum, and each commit raises it by that much.
@@ -61,7 +63,8 @@ impl BlockSizeLimit {
         // Growth beyond `NO_COOLDOWN_BYTES` may be on hold after a failure, so it is not guaranteed.
         let block_bytes = regrown_bytes.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64);
         // PBFT-V6: a fair share is half of an equal split.
-        block_bytes / (2 * submitters) as u64
+        let equal_split = block_bytes / submitters as u64;
+        equal_split / 2
     }
 
     /// Halves the block size limit. Call it when a view ends without a certificate despite the maximum

@@ -67,12 +67,14 @@ impl<V> DigestMap<V> {
     /// Adds an entry unless the digest is already present.
     pub(crate) fn insert(&mut self, digest: Digest, value: V) {
         let Self { key, indexes, entries } = self;
-        let digest_at = |index: &u32| &entries[*index as usize].0;
-        let entry = indexes.entry(
-            key.hash(&digest),
-            |index| *digest_at(index) == digest,
-            |index| key.hash(digest_at(index)),
-        );
+        // The hash table stores only indexes into `entries`, so it looks up an entry's digest there.
+        let digest_at = |index: &u32| {
+            let (stored_digest, _) = &entries[*index as usize];
+            stored_digest
+        };
+        let is_same_digest = |index: &u32| *digest_at(index) == digest;
+        let rehash = |index: &u32| key.hash(digest_at(index));
+        let entry = indexes.entry(key.hash(&digest), is_same_digest, rehash);
         if let Entry::Vacant(vacant) = entry {
             vacant.insert(
                 u32::try_from(entries.len()).expect("every table's size limit is far below u32::MAX"),

@@ -6,7 +6,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque, vec_deque},
 };
 
 use super::{
@@ -219,8 +219,9 @@ impl Mempool {
         MempoolAdmission::Waits
     }
 
-    /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full. Skips known commands,
-    /// and returns the digests of those that are already committed.
+    /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full, and skips known ones.
+    /// Returns how many were queued, whether the quota ran out, and the digests of those that are already
+    /// committed.
     pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> BatchAdmission {
         let count = commands.len();
         let mut admissions = BatchAdmission::default();
@@ -233,17 +234,18 @@ impl Mempool {
                     admissions.committed.push(command.digest());
                 }
             } else if !admissions.is_full {
-                admissions.is_full =
-                    self.push(submitter, CommandClass::Own, command) == MempoolAdmission::Full;
-                admissions.new += usize::from(!admissions.is_full);
+                let admission = self.push(submitter, CommandClass::Own, command);
+                if admission == MempoolAdmission::Full {
+                    admissions.is_full = true;
+                } else {
+                    admissions.new += 1;
+                }
             }
         }
         // If only a part of the batch was queued, it must not keep the whole batch's buffer allocated.
-        if (1..count).contains(&admissions.new) {
-            let mut new = self.newest_commands(submitter, admissions.new);
-            compact(&mut new);
-            let entries = self.queues.entry(submitter).or_default().entries.iter_mut();
-            entries.rev().zip(new.into_iter().rev()).for_each(|(entry, command)| entry.command = command);
+        let is_partly_queued = admissions.new > 0 && admissions.new < count;
+        if is_partly_queued {
+            self.compact_newest_commands(submitter, admissions.new);
         }
         admissions
     }
@@ -283,6 +285,14 @@ impl Mempool {
         likely.filter(is_there).or_else(|| self.position_of(self.recent.arrival_number(&command.digest())?))
     }
 
+    /// Copies a submitter's newest `count` commands out of their batch's buffer, if they use little of it.
+    fn compact_newest_commands(&mut self, submitter: ReplicaIndex, count: usize) {
+        let mut newest = self.newest_commands(submitter, count);
+        compact(&mut newest);
+        let entries = self.queues.entry(submitter).or_default().entries.iter_mut();
+        entries.rev().zip(newest.into_iter().rev()).for_each(|(entry, command)| entry.command = command);
+    }
+
     /// Pairs each command of a block with its position in the queues, or with `None` if it is not pending.
     fn find_queue_positions<'a>(
         &'a self,
@@ -290,6 +300,7 @@ impl Mempool {
     ) -> impl Iterator<Item = (&'a Command, Option<QueuePosition>)> {
         let mut position: Option<QueuePosition> = None;
         payload.commands().iter().map(move |command| {
+            // Blocks usually list commands in queue order, so try the position after the previous one first.
             let likely = position.map(|previous| QueuePosition { index: previous.index + 1, ..previous });
             position = self.find(command, likely);
             (command, position)
@@ -299,30 +310,33 @@ impl Mempool {
     /// Records a peer's report that a command is committed. A pending command is removed once `enough` peers
     /// have reported it.
     pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
-        let Some(ticket) = self.recent.arrival_number(&digest) else { return };
-        let Some(position) = self.position_of(ticket) else { return };
-        let reporters = self.commit_reports.entry(ticket).or_default();
+        let Some(arrival_number) = self.recent.arrival_number(&digest) else { return };
+        let Some(position) = self.position_of(arrival_number) else { return };
+        let reporters = self.commit_reports.entry(arrival_number).or_default();
         reporters.insert(by);
         if reporters.len() >= enough {
             self.remove(position);
-            // This counts as one committed command, but not as a block.
-            self.record_commits_and_compact(0, 1);
+            let committed_blocks = 0;
+            let committed_commands = 1;
+            self.record_commits_and_compact(committed_blocks, committed_commands);
         }
     }
 
     /// Removes a committed block's commands from the queues, and remembers them to detect duplicates.
     pub(crate) fn commit_block(&mut self, payload: &Payload) {
-        let mut position = None;
+        let mut likely_position = None;
         for command in payload.commands() {
-            // After a removal, the next command in the queue is at the same index.
-            position = self.find(command, position);
+            let position = self.find(command, likely_position);
             match position {
                 Some(position) => self.remove(position),
                 // The command is not pending here, but a late copy of it must still be recognized.
                 None => drop(self.recent.insert(command.digest())),
             }
+            // Blocks usually follow queue order, and the removal moved the next command to this position.
+            likely_position = position;
         }
-        self.record_commits_and_compact(1, payload.commands().len());
+        let committed_blocks = 1;
+        self.record_commits_and_compact(committed_blocks, payload.commands().len());
     }
 
     /// Removes a pending command and releases its quota.
@@ -357,18 +371,23 @@ impl Mempool {
         );
     }
 
+    /// Returns the arrival numbers of the pending commands that are in `payloads`, in ascending order.
+    fn sorted_arrival_numbers_in(&self, payloads: &[&Payload]) -> Vec<ArrivalNumber> {
+        let mut arrival_numbers = Vec::new();
+        for payload in payloads {
+            for position in self.find_queue_positions(payload).filter_map(|(_, position)| position) {
+                arrival_numbers.push(self.queues[&position.submitter].entries[position.index].ticket);
+            }
+        }
+        arrival_numbers.sort();
+        arrival_numbers
+    }
+
     /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first_submitter = advance_round_robin(&mut self.turn);
-        let positions = earlier
-            .iter()
-            .flat_map(|payload| self.find_queue_positions(payload))
-            .filter_map(|(_, position)| position);
-        let mut already_proposed: Vec<_> = positions
-            .map(|position| self.queues[&position.submitter].entries[position.index].ticket)
-            .collect();
-        already_proposed.sort();
+        let already_proposed = self.sorted_arrival_numbers_in(earlier);
         let mut bodies = DigestMap::new(self.recent.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
         let only_submitter = None;
@@ -376,19 +395,19 @@ impl Mempool {
             only_submitter,
             first_submitter,
             MAX_BLOCK_COMMANDS,
-            |PendingCommand { ticket, command, .. }| {
-                if already_proposed.binary_search(ticket).is_ok() {
-                    return SelectionDecision::Pass;
+            |PendingCommand { ticket: arrival_number, command, .. }| {
+                if already_proposed.binary_search(arrival_number).is_ok() {
+                    return SelectionDecision::Skip;
                 }
                 // Identical bodies are sent once per block, so they count once.
-                let body =
+                let body_bytes =
                     if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
-                let bytes_if_taken = bytes + command.head().len() + body;
+                let bytes_if_taken = bytes + command.head().len() + body_bytes;
                 if bytes_if_taken > capacity {
                     // A command larger than the whole block waits for a larger block, without blocking its
                     // submitter's later commands.
                     return if command.size_bytes() > capacity {
-                        SelectionDecision::Pass
+                        SelectionDecision::Skip
                     } else {
                         SelectionDecision::DoesNotFit
                     };
@@ -417,41 +436,55 @@ impl Mempool {
         })
     }
 
-    /// Selects pending commands from one submitter or from all, oldest first. The submitter with the fewest
-    /// selected bytes goes next, so none can starve the others. Once a submitter's next command does not fit,
-    /// its later commands are skipped too. The result is grouped by submitter. `first` rotates the order in
-    /// which the submitters start.
+    /// Selects up to `max_commands` pending commands, oldest first, and returns them grouped by submitter.
+    /// With `only_submitter`, the other queues are ignored. The submitter with the fewest selected bytes goes
+    /// next, so none can starve the others. `rotation` determines who goes first.
+    ///
+    /// `choose` decides about each command. After one that does not fit, the rest of its queue is left out.
     fn select_fairly(
         &self,
-        submitter: Option<ReplicaIndex>,
-        first: usize,
+        only_submitter: Option<ReplicaIndex>,
+        rotation: usize,
         max_commands: usize,
         mut choose: impl FnMut(&PendingCommand) -> SelectionDecision,
     ) -> Vec<Command> {
-        let queues = self.queues.iter().filter(|(whose, _)| submitter.is_none_or(|only| only == **whose));
-        // Each row holds a submitter's remaining commands and its selected ones.
-        let mut rows: Vec<_> = queues.map(|(_, queue)| (queue.entries.iter(), Vec::new())).collect();
-        let first = first % rows.len().max(1);
-        rows.rotate_left(first);
-        // A min-heap of the rows, by the bytes selected from each.
-        let mut turns: BinaryHeap<_> = (0..rows.len()).map(|row| Reverse((0, row))).collect();
-        let mut count = 0;
-        while count < max_commands
-            && let Some(Reverse((bytes, row))) = turns.pop()
-        {
-            let (waiting, chosen) = &mut rows[row];
-            let next = waiting
-                .map(|entry| (choose(entry), entry))
-                .find(|(choice, _)| *choice != SelectionDecision::Pass);
-            // Only a submitter whose command was taken gets another turn.
-            if let Some((SelectionDecision::Take, entry)) = next {
-                chosen.push(entry.command.clone());
-                count += 1;
-                // Even a tiny command uses one of a limited number of slots, so it has a minimum charge.
-                turns.push(Reverse((bytes + entry.bytes.max(MIN_CHARGED_BYTES), row)));
+        struct Selection<'a> {
+            remaining: vec_deque::Iter<'a, PendingCommand>,
+            chosen: Vec<Command>,
+        }
+        let mut selections = Vec::new();
+        for (submitter, queue) in &self.queues {
+            if only_submitter.is_none_or(|only| only == *submitter) {
+                selections.push(Selection { remaining: queue.entries.iter(), chosen: Vec::new() });
             }
         }
-        rows.into_iter().flat_map(|(_, chosen)| chosen).collect()
+        let first = rotation % selections.len().max(1);
+        selections.rotate_left(first);
+
+        // A min-heap of the bytes that each submitter has been given, with its index in `selections`.
+        let mut turns: BinaryHeap<_> = (0..selections.len()).map(|index| Reverse((0, index))).collect();
+        let mut count = 0;
+        while count < max_commands
+            && let Some(Reverse((chosen_bytes, index))) = turns.pop()
+        {
+            let Selection { remaining, chosen } = &mut selections[index];
+            for entry in remaining {
+                match choose(entry) {
+                    SelectionDecision::Skip => {}
+                    // The submitter gets no further turn.
+                    SelectionDecision::DoesNotFit => break,
+                    SelectionDecision::Take => {
+                        chosen.push(entry.command.clone());
+                        count += 1;
+                        // The number of commands is limited too, so even a tiny one has a minimum charge.
+                        let charged_bytes = entry.bytes.max(MIN_CHARGED_BYTES);
+                        turns.push(Reverse((chosen_bytes + charged_bytes, index)));
+                        break;
+                    }
+                }
+            }
+        }
+        selections.into_iter().flat_map(|selection| selection.chosen).collect()
     }
 }
 
@@ -461,7 +494,7 @@ enum SelectionDecision {
     /// Select the command.
     Take,
     /// Skip the command and consider the submitter's next one.
-    Pass,
+    Skip,
     /// The command does not fit. Consider no more commands from this submitter.
     DoesNotFit,
 }

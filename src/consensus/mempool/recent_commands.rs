@@ -44,8 +44,9 @@ impl RecentCommands {
         self.next
     }
 
-    /// Adds to the counts of committed blocks and commands. If a count reaches its limit, the cache starts a
-    /// new generation and copies the pending commands in `waiting` into it.
+    /// Adds to the counts of committed blocks and commands. The cache has two generations. Once a count
+    /// reaches its limit, the old generation is dropped and a new one starts with the pending commands in
+    /// `waiting`, which must not be forgotten.
     pub(crate) fn record_commits(
         &mut self,
         blocks: u64,

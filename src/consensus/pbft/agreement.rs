@@ -180,6 +180,7 @@ impl Agreement for Machine<Pbft> {
         }
     }
 
+    /// Takes protocol steps until none is possible, and then starts or stops the view timer.
     fn advance(&mut self, now: Millis) {
         while self.try_propose()
             || self.try_prepare()
@@ -188,7 +189,8 @@ impl Agreement for Machine<Pbft> {
             || self.try_join_view_change()
             || self.try_start_view()
         {}
-        // CONS-O3: a peer's command does not count, because it may not have reached the primary.
+        // CONS-O3: the primary is judged on its delay only while it has work and has not proposed. A peer's
+        // command does not count as work, because it may not have reached the primary.
         let awaits_proposal = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
         self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
         // PBFT-I1: an idle replica expects no proposal, so its view must not time out.

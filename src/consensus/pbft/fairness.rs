@@ -49,12 +49,33 @@ struct ForwardedCommands {
     due_since: Option<Millis>,
 }
 
+impl BacklogWatch {
+    /// Stops tracking the commands that were forwarded for `submitter` once they are committed. Until then,
+    /// they become due when the earlier commands of `me`, which the primary orders first, are committed.
+    fn update_forwarded(
+        &mut self,
+        submitter: ReplicaIndex,
+        me: ReplicaIndex,
+        pending: &Mempool,
+        now: Millis,
+    ) {
+        let is_committed = |whose, through| pending.charged_bytes_through(whose, through) == 0;
+        let Some(forwarded) = &mut self.forwarded else { return };
+        if is_committed(submitter, forwarded.through) {
+            self.forwarded = None;
+        } else if forwarded.behind.is_none_or(|own_newest| is_committed(me, own_newest)) {
+            forwarded.due_since.get_or_insert(now);
+        }
+    }
+}
+
 impl FairnessMonitor {
-    /// Checks whether each submitter's backlog of pending commands shrank by at least `fair_share` bytes per
-    /// committed block, and marks the submitter as underserved if not.
+    /// Checks whether each submitter's backlog shrank by at least `fair_share` bytes per committed block, and
+    /// marks the submitter as underserved if not. A backlog consists of the commands that were pending when
+    /// its watch started, up to the arrival number `through`.
     ///
-    /// If commands that this replica forwarded to the primary are still pending, returns the earliest time at
-    /// which the primary could have ordered them.
+    /// This replica forwards an underserved submitter's commands to the primary. If any of those are still
+    /// pending, returns the earliest time at which the primary could have ordered them.
     pub(super) fn check_backlogs(
         &mut self,
         me: ReplicaIndex,
@@ -83,18 +104,12 @@ impl FairnessMonitor {
                 self.watches.insert(submitter, start_watch(newest));
                 continue;
             }
-            // Stop tracking forwarded commands once they are committed. Until then, they are due as soon as
-            // this replica's own earlier commands, which the primary orders first, are committed.
-            watch.forwarded.take_if(|forwarded| pending_bytes(forwarded.through) == 0);
-            if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
-                && behind.is_none_or(|behind| pending.charged_bytes_through(me, behind) == 0)
-            {
-                due_since.get_or_insert(now);
-            }
-            // `weight` is the size that the backlog had at `watch.height`.
-            let blocks = height.number().saturating_sub(watch.height.number()).max(1);
-            let is_fair = watch.weight - remaining_bytes >= blocks.saturating_mul(fair_share);
-            let watch = if is_fair {
+            watch.update_forwarded(submitter, me, pending, now);
+            let BacklogWatch { height: start_height, weight: start_bytes, .. } = watch;
+            let blocks = height.number().saturating_sub(start_height.number()).max(1);
+            let ordered_bytes = start_bytes - remaining_bytes;
+            let watch = if ordered_bytes >= blocks.saturating_mul(fair_share) {
+                // The primary was fair so far, so measure the rest of the same backlog from this height.
                 start_watch(watch.through)
             } else {
                 BacklogWatch { is_underserved: true, ..watch }

@@ -13,7 +13,7 @@ use crate::{
     message::Message,
     sync::{fetch::CertifiedBlock, rate_limiter::ResponseKind},
     voting::{
-        certificate::{TallyOutcome, Verified, bytes_to_sign, check_signature},
+        certificate::{BlockId, TallyOutcome, Verified, bytes_to_sign, check_signature},
         vote::Vote,
     },
 };
@@ -35,23 +35,21 @@ impl Machine<Pbft> {
             PbftMessage::Suspected(certificate) => self.handle_suspicion_certificate(certificate),
             PbftMessage::NewView(new_view) => self.handle_new_view(new_view),
             PbftMessage::Status(status) => self.handle_status(now, from, status),
-            // A new primary requests a prepared block that it may have to propose again.
             PbftMessage::Wanted(block) => {
-                if let Some(block) = self.tree.get(block).map(Arc::clone)
-                    && self.rate_limiter.try_admit_response(
-                        now,
-                        from,
-                        ResponseKind::Blocks,
-                        block.size_bytes(),
-                    )
-                {
-                    let message = Message::Pbft(PbftMessage::Block(block));
-                    self.outputs.push_back(Output::Send { to: from, message });
-                }
+                self.send_requested_block(now, from, block);
                 Ok(())
             }
             PbftMessage::Block(block) => self.handle_block(from, &block),
             PbftMessage::Decided(blocks) => self.handle_decided_blocks(from, blocks),
+        }
+    }
+
+    /// Sends a block to a new primary that may have to propose it again, subject to the rate limit.
+    fn send_requested_block(&mut self, now: Millis, to: ReplicaIndex, id: BlockId) {
+        let Some(block) = self.tree.get(id).map(Arc::clone) else { return };
+        if self.rate_limiter.try_admit_response(now, to, ResponseKind::Blocks, block.size_bytes()) {
+            let message = Message::Pbft(PbftMessage::Block(block));
+            self.outputs.push_back(Output::Send { to, message });
         }
     }
 
@@ -70,7 +68,9 @@ impl Machine<Pbft> {
             return Err(InvalidProposal::NotTheLeader(prepare.voter).into());
         }
         // The primary's prepare vote is the proposal's only signature, so it must be for this block.
-        if (prepare.height, prepare.block) != (height, block.id()) || !has_unsigned_parent_reference(&block) {
+        let signs_this_block = prepare.height == height && prepare.block == block.id();
+        // A PBFT block only names its parent, and carries no certificate for it.
+        if !signs_this_block || !has_unsigned_parent_reference(&block) {
             return Err(InputRejection::BrokenChain);
         }
         self.handle_vote(now, from, StatementKind::Prepare, prepare)?;
@@ -130,7 +130,8 @@ impl Machine<Pbft> {
         if vote.view < self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
         }
-        if self.protocol.suspicions.is_enabled && self.protocol.target_view() > vote.view {
+        let has_requested_later_view = self.protocol.target_view() > vote.view;
+        if self.protocol.suspicions.is_enabled && has_requested_later_view {
             // PBFT-V7: the sender missed that a quorum wants a later view. This replica has stopped voting in
             // this view, so it needs the sender to join the view change.
             self.reply_to_lagging_peer(now, from, self.own_view_change());
@@ -174,11 +175,14 @@ impl Machine<Pbft> {
             let decided = self.verify_qc(&decided)?;
             self.apply_qc(&decided);
         } else if decided.height < own_height || view != self.protocol.view {
+            let mut reply = vec![self.status_message()];
             // A peer in an earlier view also needs the message that started the current one.
-            let new_view = if view < self.protocol.view { self.protocol.new_view.clone() } else { None };
-            let new_view = new_view.map(|new_view| Message::Pbft(PbftMessage::NewView(new_view)));
-            let status = self.status_message();
-            self.reply_to_lagging_peer(now, from, [status].into_iter().chain(new_view));
+            if view < self.protocol.view
+                && let Some(new_view) = &self.protocol.new_view
+            {
+                reply.push(Message::Pbft(PbftMessage::NewView(new_view.clone())));
+            }
+            self.reply_to_lagging_peer(now, from, reply);
         }
         Ok(())
     }
@@ -222,10 +226,12 @@ impl Machine<Pbft> {
         }
         let chain = self.verify_decided_blocks(blocks);
         // Every block is new, because verification skips the committed ones.
-        let chain = self.record_fetch_outcome(from, chain, |_, _| true)?;
+        let is_new = |_: &Self, _: &Block| true;
+        let chain = self.record_fetch_outcome(from, chain, is_new)?;
         for (block, certificate) in chain {
             self.store_block(&block);
-            self.recover_certificate(&certificate); // It may be above the requested height.
+            // Raise the highest QC, because the response may reach above the requested height.
+            self.recover_certificate(&certificate);
             self.commit(block, certificate.into_inner());
             self.on_committed_block_changed();
         }

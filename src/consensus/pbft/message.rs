@@ -135,8 +135,9 @@ impl ViewChange {
         let signed = bytes_to_sign(committee, StatementKind::ViewChange, &body);
         check_signature(committee, *sender, &signed, signature)?;
         // Both certificates must be from views before the requested one.
-        let views = prepared.iter().map(|prepared| prepared.certificate.view);
-        if views.chain([decided.view]).any(|of| of >= *view) {
+        let is_prepared_too_new =
+            prepared.as_ref().is_some_and(|prepared| prepared.certificate.view >= *view);
+        if is_prepared_too_new || decided.view >= *view {
             return Err(ConsensusVerifyError::FromTheFuture);
         }
         decided.clone().verify(committee)?;

@@ -87,18 +87,22 @@ impl Machine<Pbft> {
         let own_vote = |votes: &VoteCollector, height: &Height| {
             votes.find_vote(self.slot_at_height(*height), self.me).cloned()
         };
-        let new_view = new_view.iter().cloned().map(PbftRecord::NewView);
-        let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
-        let view_change = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));
-        let prepares =
-            proposals.keys().filter_map(|height| own_vote(prepares, height)).map(PbftRecord::Prepare);
-        let commit = prepared.clone().map(|prepared| match own_vote(commits, &prepared.header.height) {
-            Some(vote) => PbftRecord::Commit { vote, prepared },
-            // The commit vote was cast in an earlier view, but a view change must still report its block.
-            None => PbftRecord::Prepared(prepared),
-        });
+        let mut records = Vec::new();
+        records.extend(new_view.clone().map(PbftRecord::NewView));
+        records.extend(self.protocol.suspicions.certificate.clone().map(PbftRecord::Suspected));
+        records.extend(last_view_change.clone().map(PbftRecord::ViewChange));
+        for height in proposals.keys() {
+            records.extend(own_vote(prepares, height).map(PbftRecord::Prepare));
+        }
+        if let Some(prepared) = prepared.clone() {
+            records.push(match own_vote(commits, &prepared.header.height) {
+                Some(vote) => PbftRecord::Commit { vote, prepared },
+                // The commit vote was cast in an earlier view, but a view change must still report its block.
+                None => PbftRecord::Prepared(prepared),
+            });
+        }
         PbftSafety {
-            records: new_view.chain(view_change).chain(prepares).chain(commit).collect(),
+            records,
             signed: self.signer.export_signed_slots(),
             checkpoints: self.signer.checkpoint_votes().cloned().collect(),
             decided: self.protocol.high_qc.get().clone(),

@@ -126,8 +126,8 @@ impl Machine<Pbft> {
             last_voted < self.slot_at_height(block.height()) && block.height() > decided
         };
         let block = self.protocol.proposals.values().find(needs_vote)?;
-        let link = self.parent_reference_at(block.height().previous()?)?;
-        (block.justify() == &link).then(|| Arc::clone(block))
+        let expected_parent = self.parent_reference_at(block.height().previous()?)?;
+        (block.justify() == &expected_parent).then(|| Arc::clone(block))
     }
 
     /// Broadcasts a prepare vote for the next eligible proposal (rule PBFT-N3).
@@ -211,15 +211,17 @@ impl Machine<Pbft> {
     pub(super) fn own_messages_for(&self, block: &Arc<Block>) -> Vec<PbftMessage> {
         let slot = self.slot_at_height(block.height());
         let own = |votes: &VoteCollector| votes.find_vote(slot, self.me).cloned();
-        let prepare = own(&self.protocol.prepares).map(|prepare| {
+        let mut messages = Vec::new();
+        if let Some(prepare) = own(&self.protocol.prepares) {
             // The primary sends its prepare vote as part of the proposal.
-            if self.primary(slot.view) == self.me {
+            messages.push(if self.primary(slot.view) == self.me {
                 PbftMessage::PrePrepare(PrePrepare { block: Arc::clone(block), prepare })
             } else {
                 PbftMessage::Prepare(prepare)
-            }
-        });
-        prepare.into_iter().chain(own(&self.protocol.commits).map(PbftMessage::Commit)).collect()
+            });
+        }
+        messages.extend(own(&self.protocol.commits).map(PbftMessage::Commit));
+        messages
     }
 
     /// Rebroadcasts this replica's status, its messages for the lowest uncommitted height, and its pending

@@ -71,11 +71,12 @@ impl Machine<Pbft> {
         let suspecting_peers =
             suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
         // A replica that only joins the others may have no timer running, so it repeats its suspicion when
-        // they repeat theirs.
+        // they repeat theirs, at most once per timeout.
         let is_due = suspicions
             .last_suspicion_time(self.me, view)
             .is_none_or(|at| at.plus(timers.base_timeout()) <= now);
-        if suspecting_peers >= self.committee.size().weak_quorum() && is_due {
+        let includes_honest_peer = suspecting_peers >= self.committee.size().weak_quorum();
+        if includes_honest_peer && is_due {
             self.broadcast_suspicion(now, view);
         }
         self.change_view_if_quorum_suspects(now, view);

@@ -123,28 +123,34 @@ impl ProgressTimers {
         is_over
     }
 
-    /// Checks the progress of the pending commands. Returns `None` if no check is due. `oldest` yields each
-    /// submitter's oldest pending command.
+    /// Returns whether anything was committed since the last check, and whether a submitter's oldest command
+    /// has waited since then (delayed) or beyond the limit (censored). Returns `None` if no check is due.
+    /// `oldest` yields each submitter's oldest pending command.
     pub(super) fn check_progress(
         &mut self,
         now: Millis,
         view: View,
         oldest: impl Iterator<Item = (ReplicaIndex, Digest)>,
     ) -> Option<ProgressCheck> {
-        self.next_check.take_if(|due| *due <= now)?;
+        let is_due = self.next_check.is_some_and(|due| due <= now);
+        if !is_due {
+            return None;
+        }
+        self.next_check = None;
         let previous_oldest = std::mem::take(&mut self.oldest);
         let max_wait = self.max_command_wait(view);
-        let mut progress =
-            ProgressCheck { is_stuck: !std::mem::take(&mut self.progressed), ..ProgressCheck::default() };
+        let mut progress = ProgressCheck { is_stuck: !self.progressed, ..ProgressCheck::default() };
+        self.progressed = false;
         for (submitter, command) in oldest {
-            // A command that was also the oldest at the last check keeps its start time.
-            let since = previous_oldest
-                .get(&submitter)
-                .filter(|(known, _)| *known == command)
-                .map(|(_, since)| *since);
-            progress.has_delayed_command |= since.is_some();
-            progress.has_censored_submitter |= since.is_some_and(|since| since.plus(max_wait) <= now);
-            self.oldest.insert(submitter, (command, since.unwrap_or(now)));
+            let waiting_since = match previous_oldest.get(&submitter) {
+                Some(&(previous_command, since)) if previous_command == command => {
+                    progress.has_delayed_command = true;
+                    progress.has_censored_submitter |= since.plus(max_wait) <= now;
+                    since
+                }
+                Some(_) | None => now,
+            };
+            self.oldest.insert(submitter, (command, waiting_since));
         }
         Some(progress)
     }

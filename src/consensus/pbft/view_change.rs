@@ -32,7 +32,9 @@ impl Machine<Pbft> {
         let target = self.protocol.target_view();
         let requests_for_target =
             self.protocol.view_changes.values().filter(|change| change.get().view >= target).count();
-        if target == self.protocol.view || requests_for_target >= self.committee.size().quorum() {
+        let has_open_request = target != self.protocol.view;
+        let has_quorum = requests_for_target >= self.committee.size().quorum();
+        if !has_open_request || has_quorum {
             let is_repeated = self.protocol.suspicions.last_suspicion_time(self.me, target.next()).is_some();
             // CONS-D3: if even the longest timeout was too short, blocks may be too large. Count each view
             // once.
@@ -50,8 +52,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Forwards commands that the primary is holding back, and returns whether any forwarded commands are
-    /// overdue (rule PBFT-V6).
+    /// Forwards to the primary the commands of a submitter that gets too little of the blocks (rule PBFT-V6).
+    /// Returns whether the primary has left forwarded commands pending for too long.
     pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
         let view = self.protocol.view;
         let primary = self.primary(view);
@@ -71,23 +73,31 @@ impl Machine<Pbft> {
             self.block_size_limit.fair_share_bytes(self.committee.size().replicas(), commits_in_view);
         let Pbft { fairness, timers, .. } = &mut self.protocol;
         let due_since = fairness.check_backlogs(self.me, &self.pending, height, fair_share, now);
-        // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
-        // may just be busy.
+        let max_wait = timers.max_command_wait(view);
+        self.forward_underserved_commands(now, primary);
+        due_since.is_some_and(|since| since.plus(max_wait) <= now)
+    }
+
+    /// Forwards the oldest commands of one submitter that gets less than its fair share of the blocks, in
+    /// case the primary never received them.
+    fn forward_underserved_commands(&mut self, now: Millis, primary: ReplicaIndex) {
+        let Pbft { fairness, timers, .. } = &mut self.protocol;
+        // Forward the same commands at most once per timeout. An honest primary may just be busy.
         let one_timeout_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
-        if let Some(submitter) = fairness.next_to_forward(one_timeout_ago) {
-            let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
-            // The primary queues forwarded commands behind this replica's own.
-            let own_newest = if submitter == self.me {
-                None
-            } else {
-                self.pending.newest_arrival_per_submitter().find(|(whose, _)| *whose == self.me)
-            };
-            if let Some(through) = commands.last().and_then(|command| self.pending.arrival_number(command)) {
-                fairness.record_forwarded(submitter, through, own_newest.map(|(_, ticket)| ticket), now);
-            }
-            self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
+        let Some(submitter) = fairness.next_to_forward(one_timeout_ago) else { return };
+        let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
+        // The primary queues forwarded commands behind this replica's own.
+        let own_newest = if submitter == self.me {
+            None
+        } else {
+            let own = self.pending.newest_arrival_per_submitter().find(|(whose, _)| *whose == self.me);
+            own.map(|(_, arrival_number)| arrival_number)
+        };
+        let newest_forwarded = commands.last().and_then(|command| self.pending.arrival_number(command));
+        if let Some(newest_forwarded) = newest_forwarded {
+            fairness.record_forwarded(submitter, newest_forwarded, own_newest, now);
         }
-        due_since.is_some_and(|since| since.plus(timers.max_command_wait(view)) <= now)
+        self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
     }
 
     /// Resets the measured wait time of every pending command.

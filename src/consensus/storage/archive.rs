@@ -218,13 +218,13 @@ impl Archive {
         height: Height,
     ) -> Result<Option<CommittedBlock>, ArchiveError> {
         let Some(index) = self.position_of(height) else { return Ok(None) };
-        let BlockLocation { block, certificate } = self.committed[index];
+        let BlockLocation { block: block_entry, certificate: certificate_entry } = self.committed[index];
         // Only a checkpoint record stores both in one entry.
-        let committed = if block == certificate {
-            read_block_from_checkpoint_record(journal, block)?
+        let committed = if block_entry == certificate_entry {
+            read_block_from_checkpoint_record(journal, block_entry)?
         } else {
-            let block = read_block(journal, block)?;
-            let certificate = read_commit_certificate(journal, certificate)?;
+            let block = read_block(journal, block_entry)?;
+            let certificate = read_commit_certificate(journal, certificate_entry)?;
             block.zip(certificate).map(|(block, certificate)| CommittedBlock { block, certificate })
         };
         let is_expected = |committed: &CommittedBlock| {

@@ -61,21 +61,24 @@ struct StoredRun {
 }
 
 impl BlockOutline {
-    /// Rebuilds the block by inserting the referenced commands of `batches` between those that are stored
-    /// inline. Returns `None` unless the result is the block that was stored (EARLY-4).
+    /// Rebuilds the block, by inserting each run (a range of commands in a batch) between the commands that
+    /// are stored inline. `batches` is keyed by the offset and size of each batch's journal entry. Returns
+    /// `None` unless the result is the block that was stored (EARLY-4).
     fn reassemble(&self, batches: &BTreeMap<(u64, u32), Vec<Command>>) -> Option<Arc<Block>> {
-        let mut rest = self.rest.payload().commands();
+        let mut inline = self.rest.payload().commands();
         let mut commands = Vec::new();
         for run in &self.runs {
-            let inline_before_run = run.at.checked_sub(commands.len())?;
-            commands.extend_from_slice(rest.split_off(..inline_before_run)?);
+            // `run.at` is the run's index in the block, so inline commands fill the gap up to it.
+            let gap = run.at.checked_sub(commands.len())?;
+            let inline_before_run = inline.split_off(..gap)?;
+            commands.extend_from_slice(inline_before_run);
             let batch = batches.get(&run.batch)?;
             commands.extend_from_slice(batch.get(run.first..)?.get(..run.count)?);
             if commands.len() > MAX_BLOCK_COMMANDS {
                 return None;
             }
         }
-        commands.extend_from_slice(rest);
+        commands.extend_from_slice(inline);
         let block = with_commands(&self.rest, commands);
         (block.id() == self.id).then(|| Arc::new(block))
     }
@@ -86,7 +89,7 @@ fn with_commands(block: &Block, commands: Vec<Command>) -> Block {
 }
 
 /// Returns the memory that commands use, which exceeds their size in the journal.
-fn weight(commands: &[Command]) -> usize {
+fn memory_bytes(commands: &[Command]) -> usize {
     page_memory_bytes(commands.iter().map(Command::size_bytes).sum(), commands.len())
 }
 
@@ -100,7 +103,7 @@ pub(super) struct BatchWriter {
     written: BTreeMap<Digest, WrittenBatch>,
     /// The segment that holds the written batches.
     segment: u64,
-    /// The weight of the commands in that segment that no outline refers to.
+    /// The memory, in bytes, of the commands in that segment that no outline refers to.
     unused: usize,
 }
 
@@ -112,6 +115,8 @@ struct WrittenBatch {
 }
 
 impl BatchWriter {
+    /// Queues a batch of commands to be written to the journal ahead of the block that will contain them.
+    /// Does nothing if writing batches is disabled (no `min_bytes`), or if the batch is unsuitable.
     pub(super) fn queue(&mut self, commands: &[Command]) {
         let Some(min_bytes) = self.min_bytes else { return };
         let Some(first) = commands.first() else { return };
@@ -131,15 +136,18 @@ impl BatchWriter {
     /// Writes the queued batches to the journal, and drops those that are duplicates or do not fit in the
     /// segment.
     pub(super) fn write_queued<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
-        self.follow_segment(journal);
+        self.reset_if_new_segment(journal);
         for (first_digest, commands) in std::mem::take(&mut self.queued) {
-            let weight = weight(&commands);
+            let batch_bytes = memory_bytes(&commands);
             // EARLY-5: commands that no block refers to may take only a quarter of a segment, so that batches
             // that are never proposed cannot fill the journal.
-            let is_allowed = (self.unused + weight) as u64 <= journal.segment_bytes() / 4;
-            if is_allowed && journal.fits_in_segment(weight) && !self.written.contains_key(&first_digest) {
+            let is_within_quota = (self.unused + batch_bytes) as u64 <= journal.segment_bytes() / 4;
+            if is_within_quota
+                && journal.fits_in_segment(batch_bytes)
+                && !self.written.contains_key(&first_digest)
+            {
                 let location = journal.append_value(BATCH_ENTRY_KIND, &commands)?;
-                self.unused += weight;
+                self.unused += batch_bytes;
                 self.written.insert(first_digest, WrittenBatch { location, commands, used: 0 });
             }
         }
@@ -153,7 +161,7 @@ impl BatchWriter {
         journal: &mut Journal<D>,
         block: &Block,
     ) -> Result<Option<EntryLocation>, JournalError> {
-        self.follow_segment(journal);
+        self.reset_if_new_segment(journal);
         let commands = block.payload().commands();
         self.unqueue(commands);
         let (runs, rest) = self.take_runs(commands);
@@ -163,17 +171,18 @@ impl BatchWriter {
         if runs.is_empty() || batch_bytes > MAX_READ_FACTOR * block.size_bytes() {
             return Ok(None);
         }
-        let referenced_weight = weight(commands) - weight(&rest);
+        let referenced_bytes = memory_bytes(commands) - memory_bytes(&rest);
         let outline = BlockOutline { id: block.id(), rest: with_commands(block, rest), runs };
         if !journal.fits_in_segment(borsh::object_length(&outline).expect("counting bytes does not fail")) {
             return Ok(None); // EARLY-3: the outline must be in the segment of its batches.
         }
-        self.unused -= referenced_weight;
+        // EARLY-5: these commands no longer count against the quota of unreferenced ones.
+        self.unused -= referenced_bytes;
         journal.append_value(OUTLINE_ENTRY_KIND, &outline).map(Some)
     }
 
     /// Forgets the batches of earlier segments (EARLY-3).
-    fn follow_segment<D: Disk>(&mut self, journal: &Journal<D>) {
+    fn reset_if_new_segment<D: Disk>(&mut self, journal: &Journal<D>) {
         if self.segment != journal.current_segment() {
             self.segment = journal.current_segment();
             self.written.clear();
@@ -194,7 +203,8 @@ impl BatchWriter {
         }
     }
 
-    /// Splits a block's commands into runs that are in written batches, and the rest. Marks the runs as used.
+    /// Splits a block's commands into runs, which are stretches that a batch in the journal already has, and
+    /// the rest. Marks the runs' commands as used, so that no later block refers to them again.
     fn take_runs(&mut self, commands: &[Command]) -> (Vec<StoredRun>, Vec<Command>) {
         let mut runs = Vec::new();
         let mut rest = Vec::new();
@@ -233,22 +243,23 @@ pub struct OutlineReader {
 impl OutlineReader {
     /// Reads a batch's entry. Returns `None` if it is malformed.
     pub fn add_batch(&mut self, entry: &JournalEntry<'_>) -> Option<()> {
-        self.follow_segment(entry);
+        self.reset_if_new_segment(entry);
         let commands = read_batch(entry.payload.to_vec().into())?;
-        self.unused += weight(&commands);
+        self.unused += memory_bytes(&commands);
         self.batches.insert(entry.location.within_segment(), commands);
         Some(())
     }
 
-    /// Reads an outline's entry. Returns `None` if it does not yield its block.
+    /// Rebuilds a block from its outline, a journal entry that refers to earlier batches instead of repeating
+    /// their commands. Returns `None` if the entry is malformed or does not match those batches.
     pub fn read_outline(&mut self, entry: &JournalEntry<'_>) -> Option<Arc<Block>> {
-        self.follow_segment(entry);
+        self.reset_if_new_segment(entry);
         let outline: BlockOutline = borsh::from_slice(entry.payload).ok()?;
         let block = outline.reassemble(&self.batches)?;
         // EARLY-5: keep count of the written commands that no outline refers to.
-        let referenced_weight =
-            weight(block.payload().commands()) - weight(outline.rest.payload().commands());
-        self.unused = self.unused.checked_sub(referenced_weight)?;
+        let referenced_bytes =
+            memory_bytes(block.payload().commands()) - memory_bytes(outline.rest.payload().commands());
+        self.unused = self.unused.checked_sub(referenced_bytes)?;
         // Free each batch whose last command this block used.
         for run in outline.runs {
             if self.batches.get(&run.batch).is_some_and(|batch| batch.len() == run.first + run.count) {
@@ -258,7 +269,7 @@ impl OutlineReader {
         Some(block)
     }
 
-    fn follow_segment(&mut self, entry: &JournalEntry<'_>) {
+    fn reset_if_new_segment(&mut self, entry: &JournalEntry<'_>) {
         if self.segment != entry.location.segment() {
             *self = Self { segment: entry.location.segment(), ..Self::default() };
         }
@@ -271,7 +282,8 @@ impl OutlineReader {
     }
 }
 
-/// Reassembles the outline that was read at `location`. Returns `None` if it does not yield its block.
+/// Rebuilds a block from the outline `payload` at `location`, by reading the batches of commands that it
+/// refers to. Returns `None` if the outline is malformed or does not match those batches.
 pub(super) fn read_outline_at<D: Disk>(
     journal: &Journal<D>,
     location: EntryLocation,

@@ -129,7 +129,8 @@ struct PendingSnapshot {
 }
 
 impl<D: Disk> ConsensusHistory<D> {
-    /// Opens the journal and recovers the replica's state from it.
+    /// Opens the journal and replays it. Returns the history, the recovered consensus core, and what the
+    /// application needs to restart: the newest checkpoint, the blocks above it, and its own records (notes).
     ///
     /// # Errors
     /// Returns [`HistoryOpenError`] if recovery fails. The replica must not take part in consensus in that
@@ -174,17 +175,16 @@ impl<D: Disk> ConsensusHistory<D> {
             failed_removals: None,
         };
 
-        // The application restarts from the newest checkpoint, the blocks above it, and its own records.
-        let base = history
+        let newest_checkpoint = history
             .checkpoint_records
             .back()
             .map(|record| history.read_checkpoint_record(record))
             .transpose()?;
-        let above = base.as_ref().map_or(genesis_height, |record| record.checkpoint.height());
+        let above = newest_checkpoint.as_ref().map_or(genesis_height, |record| record.checkpoint.height());
         let blocks = history.read_all_blocks_above(above)?;
         let notes = history.notes.iter().map(|location| history.read_application_record(*location));
         let notes = notes.collect::<Result<_, _>>().map_err(ArchiveError::from)?;
-        let recovered = RecoveredHistory { notes, base, blocks, torn };
+        let recovered = RecoveredHistory { notes, base: newest_checkpoint, blocks, torn };
         Ok((history, core, recovered))
     }
 
@@ -269,9 +269,9 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Durably writes the checkpoint record for a snapshot that was passed to [`Self::stage_snapshot`], and
-    /// removes data older than the previous checkpoint record. Returns `false` if the snapshot is no longer
-    /// in memory or a block above it cannot be read. In that case the previous checkpoint record and
-    /// everything after it are kept.
+    /// removes data older than the previous checkpoint record. `restated` is the consensus state to store
+    /// with it. Returns `false`, and removes nothing from the journal, if the snapshot is no longer in memory
+    /// or a block above it cannot be read.
     pub fn write_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -302,8 +302,9 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(Some(record.snapshot))
     }
 
-    /// Writes the checkpoint record for a snapshot received from peers. Works like
-    /// [`Self::write_stable_checkpoint`], but keeps all of the application's journal records.
+    /// Durably writes the checkpoint record for a snapshot received from peers, with the consensus state in
+    /// `restated` and all of the application's own records (notes). Returns `false`, and writes nothing, if a
+    /// block above the checkpoint cannot be read.
     pub fn install(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -323,7 +324,10 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Writes a checkpoint record at the start of a new segment, syncs it, and prunes older segments (rule
-    /// CONS-K3). Returns `false`, and writes nothing, if a block above the checkpoint cannot be read.
+    /// CONS-K3). The record has everything that a restart needs: the snapshot, the application's own records
+    /// (notes), the blocks above the checkpoint, and the consensus state in `restated`.
+    ///
+    /// Returns `false`, and writes nothing, if a block above the checkpoint cannot be read.
     fn write_checkpoint_record(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -369,10 +373,11 @@ impl<D: Disk> ConsensusHistory<D> {
             proofs,
             is_sent: false,
         });
-        // `notes_before` is an index into `self.notes`, so adjust it to the list that replaces them.
-        for waiting in &mut self.pending_snapshots {
-            waiting.notes_before =
-                waiting.notes_before.saturating_sub(staged.notes_before) + staged.notes.len();
+        // Each later snapshot counts the notes that precede it. Those that preceded this snapshot have just
+        // been replaced by the ones that were saved with it.
+        for later in &mut self.pending_snapshots {
+            let notes_between = later.notes_before.saturating_sub(staged.notes_before);
+            later.notes_before = staged.notes.len() + notes_between;
         }
         self.notes = notes;
         self.prune_old_segments()?;
@@ -419,14 +424,15 @@ impl<D: Disk> ConsensusHistory<D> {
         self.journal.append_value(CHECKPOINT_ENTRY_KIND, piece)
     }
 
-    /// Removes old journal segments, keeping the two newest points from which a replica can restart
-    /// (checkpoint records or the first block). Keeps more of them, up to a limit, while the application
-    /// needs their blocks or a peer is downloading the oldest snapshot.
-    fn prune_old_segments(&mut self) -> Result<(), JournalError> {
+    /// Forgets all but the two newest points from which a replica can restart. These are the checkpoint
+    /// records, and the first block while the journal is complete. Keeps more of them, up to a limit, while
+    /// the application needs their blocks or a peer is downloading the oldest snapshot.
+    fn drop_old_restart_points(&mut self) {
+        const MIN_RESTART_POINTS: usize = 2;
         self.retained_for_peers = 0;
         loop {
             let restart_points = self.checkpoint_records.len() + usize::from(self.is_complete);
-            if restart_points <= 2 {
+            if restart_points <= MIN_RESTART_POINTS {
                 break;
             }
             // While the journal is complete, its oldest restart point is the first block, which is not a record.
@@ -444,7 +450,7 @@ impl<D: Disk> ConsensusHistory<D> {
             }
             let peer_downloads_oldest = oldest_record.is_some_and(|record| record.is_sent);
             if peer_downloads_oldest && restart_points <= MAX_CHECKPOINTS_DURING_TRANSFER {
-                self.retained_for_peers = restart_points - 2;
+                self.retained_for_peers = restart_points - MIN_RESTART_POINTS;
                 break;
             }
             if self.is_complete {
@@ -453,11 +459,17 @@ impl<D: Disk> ConsensusHistory<D> {
                 self.checkpoint_records.pop_front();
             }
         }
+    }
 
+    /// Removes the journal segments before the oldest checkpoint record that is still needed. A failed
+    /// removal is only counted, and is not an error.
+    fn prune_old_segments(&mut self) -> Result<(), JournalError> {
+        self.drop_old_restart_points();
         // A peer must request chunks again before the next checkpoint to keep a snapshot retained.
         for record in &mut self.checkpoint_records {
             record.is_sent = false;
         }
+        // The first block is still a restart point, so every segment is needed.
         if self.is_complete {
             return Ok(());
         }

@@ -70,6 +70,27 @@ struct OutstandingBlockRequests {
     answers: u32,
 }
 
+/// Returns the next of `peers` after `last_asked`, in round-robin order, that is not in backoff. Each peer
+/// that is passed over uses up one of its turns to skip. Returns `None` only if there are no peers.
+fn choose_next_peer(
+    peers: Vec<ReplicaIndex>,
+    last_asked: Option<ReplicaIndex>,
+    backoffs: &mut BTreeMap<ReplicaIndex, FetchBackoff>,
+) -> Option<ReplicaIndex> {
+    let is_after_last_asked = |peer: &ReplicaIndex| last_asked.is_none_or(|last| *peer > last);
+    let (mut in_turn, wrapped_around): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_after_last_asked);
+    in_turn.extend(wrapped_around);
+    for peer in &in_turn {
+        match backoffs.get_mut(peer) {
+            Some(backoff) if backoff.turns_to_skip > 0 => backoff.turns_to_skip -= 1,
+            Some(_) | None => return Some(*peer),
+        }
+    }
+    // Every peer is in backoff, for example after a local outage, so treat them all equally again.
+    backoffs.clear();
+    in_turn.first().copied()
+}
+
 impl BlockFetcher {
     /// Sets the fetch target to this certified block, unless the current target is at least as high.
     pub(crate) fn set_target(&mut self, target: &Verified<QuorumCertificate>) {
@@ -124,23 +145,7 @@ impl BlockFetcher {
             target.signatures.iter().map(|(signer, _)| *signer).filter(|signer| *signer != me).collect();
         let passes_over_peers =
             u32::try_from(wanted.requests_without_progress / signers.len().max(1)).unwrap_or(u32::MAX);
-        // The round-robin continues after the peer that was asked last.
-        let (before, after): (Vec<_>, Vec<_>) =
-            signers.into_iter().partition(|signer| Some(*signer) <= self.last_asked);
-        let in_turn = || after.iter().chain(&before).copied();
-        // A peer in backoff uses up one of its skipped turns.
-        let takes_turn = |peer: &ReplicaIndex| match self.misses.get_mut(peer) {
-            Some(backoff) if backoff.turns_to_skip > 0 => {
-                backoff.turns_to_skip -= 1;
-                false
-            }
-            Some(_) | None => true,
-        };
-        let peer = in_turn().find(takes_turn).or_else(|| {
-            // If every peer is in backoff, for example after a local outage, treat them all equally again.
-            self.misses.clear();
-            in_turn().next()
-        })?;
+        let peer = choose_next_peer(signers, self.last_asked, &mut self.misses)?;
         self.last_asked = Some(peer);
         // Continue above the blocks already received, even if none is committed yet. A block is committed by
         // its certified child, which may not fit into the same response. If the received blocks already reach
@@ -152,6 +157,7 @@ impl BlockFetcher {
         // CONS-F2: the deadline doubles with each fruitless pass over the peers, in case the network is slow.
         let timeout = FETCH_DEADLINE.times(1 << passes_over_peers.min(MAX_FETCH_DOUBLINGS));
         wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(timeout) });
+        // A late response to an earlier request is still accepted, so count the requests to each peer.
         let unanswered =
             wanted.outstanding.get(&peer).map_or(0, |outstanding| outstanding.answers).saturating_add(1);
         wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers: unanswered });
@@ -172,12 +178,14 @@ impl BlockFetcher {
     /// outstanding. Only one response is accepted per request.
     pub(crate) fn record_response(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
-        let Some(outstanding) =
-            wanted.outstanding.get_mut(&from).filter(|outstanding| outstanding.answers > 0)
+        let Some(OutstandingBlockRequests { answers: unanswered, .. }) = wanted.outstanding.get_mut(&from)
         else {
             return false;
         };
-        outstanding.answers -= 1;
+        if *unanswered == 0 {
+            return false;
+        }
+        *unanswered -= 1;
         if let Some(awaited) = wanted.awaited.as_mut().filter(|awaited| awaited.peer == from) {
             awaited.answered = true;
         }
@@ -207,7 +215,9 @@ impl BlockFetcher {
     /// the blocks above it.
     pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
         let Some(wanted) = self.wanted.as_mut() else { return };
-        if leads_to > wanted.reached {
+        let reaches_further =
+            leads_to.is_some_and(|height| wanted.reached.is_none_or(|reached| height > reached));
+        if reaches_further {
             wanted.reached = leads_to;
         } else if wanted.awaited.is_some_and(|awaited| awaited.peer == from) {
             // Only penalize the latest request. Another peer may have overtaken a late response, and its

@@ -100,19 +100,20 @@ impl StateTransfer {
         let overtaken = self.target.as_ref().is_some_and(|target| {
             let height = target.checkpoint.get().height();
             // Committing the height is not enough if the local state is wrong and must be replaced.
-            height <= stable || height <= committed && !target.replaces_diverged_state
+            height <= stable || (height <= committed && !target.replaces_diverged_state)
         });
         if overtaken {
             self.target = None;
         }
     }
 
+    /// Returns how much of the snapshot has been downloaded, or `None` if no transfer is running.
     pub(crate) fn progress(&self) -> Option<TransferProgress> {
         let target = self.target.as_ref()?;
-        let here = target.chunks.iter().flatten().count();
+        let received_chunks = target.chunks.iter().flatten().count();
         Some(TransferProgress {
             height: target.checkpoint.get().height(),
-            here: u32::try_from(here).unwrap_or(u32::MAX),
+            here: u32::try_from(received_chunks).unwrap_or(u32::MAX),
             chunks: target.checkpoint.get().checkpoint().state.chunk_count(),
             from: target.asked_last,
         })
@@ -129,16 +130,16 @@ impl StateTransfer {
             Some(awaited) => target.peers.entry(awaited.peer).or_default().failures += 1,
             None => {}
         }
-        let first = target.chunks.iter().position(Option::is_none)?;
-        let others =
+        let first_missing = target.chunks.iter().position(Option::is_none)?;
+        let replicas =
             (0..size.replicas()).filter_map(|index| u16::try_from(index).ok()).map(ReplicaIndex::new);
         let stats = |peer: &ReplicaIndex| target.peers.get(peer).copied().unwrap_or_default();
         // Ask the peer with the fewest failures, and among those the one that was asked least often.
-        let peer = others.filter(|peer| *peer != me).min_by_key(|peer| (stats(peer), *peer))?;
+        let peer = replicas.filter(|peer| *peer != me).min_by_key(|peer| (stats(peer), *peer))?;
         target.peers.entry(peer).or_default().asked += 1;
         target.asked_last = Some(peer);
         let checkpoint = target.checkpoint.get().checkpoint();
-        let first = u32::try_from(first).ok()?;
+        let first = u32::try_from(first_missing).ok()?;
         let request = ChunkRequest { height: checkpoint.height, root: checkpoint.state.root(), first };
         target.awaited = Some(PendingChunkRequest { peer, deadline: now.plus(TRANSFER_DEADLINE) });
         target.open_requests.insert(peer, request);
@@ -149,8 +150,9 @@ impl StateTransfer {
         self.target.as_ref()?.awaited.map(|awaited| awaited.deadline)
     }
 
-    /// Processes a peer's response with snapshot chunks. If it contains a missing chunk, the next request is
-    /// due immediately. Otherwise the next request waits until the current one times out.
+    /// Stores the snapshot chunks in a peer's response. Returns `Yes` if it had a missing chunk, which makes
+    /// the next request due immediately, `Again` if it had nothing new, and `False` if a chunk's proof is
+    /// invalid.
     pub(crate) fn receive_chunks(
         &mut self,
         from: ReplicaIndex,
@@ -164,7 +166,7 @@ impl StateTransfer {
         {
             return ChunkResponseOutcome::Unsolicited;
         }
-        // The outcome is `Again` (nothing new) until a missing chunk is stored.
+
         let mut outcome = ChunkResponseOutcome::Again;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(index) = answer.first.checked_add(offset) else { break };

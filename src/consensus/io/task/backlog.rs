@@ -85,7 +85,8 @@ impl EventBacklog {
     pub(super) fn pop(&mut self) -> Option<ConsensusEvent> {
         // Endorsements go first, so that certification does not wait for blocks. The limit keeps a flood of
         // them from stalling the other events.
-        if (self.overtaken_by < MAX_OVERTAKING_ENDORSEMENTS || self.events.is_empty())
+        let may_overtake = self.overtaken_by < MAX_OVERTAKING_ENDORSEMENTS;
+        if (may_overtake || self.events.is_empty())
             && let Some((from, mut waiting)) = self.endorsements.pop_front()
             && let Some(endorsement) = waiting.pop_front()
         {

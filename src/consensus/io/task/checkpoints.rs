@@ -32,7 +32,7 @@ impl<D: Disk> ConsensusTask<D> {
         match self.history.reload(height) {
             Ok(Some(snapshot)) => {
                 self.reset_application_to(checkpoint, snapshot);
-                self.pass_input_to_core(None, Input::Reloaded(height));
+                self.pass_local_input_to_core(Input::Reloaded(height));
             }
             Ok(None) => tracing::warn!(
                 target: LOG_TARGET, %height, "the journal has no snapshot of the certified state at this height; the next \

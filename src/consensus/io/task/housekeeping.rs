@@ -16,8 +16,10 @@ impl<D: Disk> ConsensusTask<D> {
     /// and publishes the status if it has changed.
     pub(super) fn run_housekeeping(&mut self, status: &watch::Sender<ConsensusStatus>) {
         let peers = self.links.status().peers;
-        self.connects.resize(peers.len(), 0);
-        for (peer, previous_connects) in peers.iter().zip(std::mem::take(&mut self.connects)) {
+        // `self.connects` holds how often each link had connected at the last check.
+        let mut previous_counts = std::mem::take(&mut self.connects);
+        previous_counts.resize(peers.len(), 0);
+        for (peer, previous_connects) in peers.iter().zip(previous_counts) {
             self.connects.push(peer.connects);
             // The link was established again since the last check, and is still up.
             if peer.connects > previous_connects && peer.sending_since.is_some() {
@@ -50,26 +52,29 @@ impl<D: Disk> ConsensusTask<D> {
     /// Notifies the core and the application that a peer has reconnected, so that they resend what it may
     /// have missed.
     pub(super) fn handle_reconnect(&mut self, peer: ReplicaIndex) {
-        self.pass_input_to_core(None, Input::PeerConnected(peer));
+        self.pass_local_input_to_core(Input::PeerConnected(peer));
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::PeerConnected(peer)));
     }
 
-    /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once
-    /// f + 1 peers report it (rule CONS-R3).
-    pub(super) fn handle_key_in_use_reports(&mut self, tellers: Vec<ReplicaIndex>) {
-        // Fewer than f + 1 reports could all be false. After that, only additional reports change the status.
-        if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
+    /// Handles the peers that report another process using this replica's key. Stops signing once f + 1 peers
+    /// report it (rule CONS-R3).
+    pub(super) fn handle_key_in_use_reports(&mut self, reporters: Vec<ReplicaIndex>) {
+        // Fewer than f + 1 reports could all be false.
+        let includes_honest_peer = reporters.len() >= self.one_honest;
+        let has_more_reporters = reporters.len() > self.status.key_in_use.len();
+        if !includes_honest_peer || !has_more_reporters {
             return;
         }
         // Stop signing the first time that the threshold is reached.
         if self.status.key_in_use.is_empty() {
             tracing::error!(
                 target: LOG_TARGET,
-                ?tellers, "another process has this replica's key; this replica has stopped signing"
+                tellers = ?reporters,
+                "another process has this replica's key; this replica has stopped signing"
             );
-            self.pass_input_to_core(None, Input::KeyInUse);
+            self.pass_local_input_to_core(Input::KeyInUse);
         }
-        self.status.key_in_use = tellers;
+        self.status.key_in_use = reporters;
     }
 
     /// Logs a warning if removing old journal segments has failed again since the last call.

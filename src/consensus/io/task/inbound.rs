@@ -18,8 +18,9 @@ impl<D: Disk> ConsensusTask<D> {
     /// are queued for the application.
     pub(super) fn receive(&mut self, inbound: InboundFrame) {
         let InboundFrame { from, frame: bytes, batch } = inbound;
-        // A drill is dropping this peer's incoming frames.
-        if self.faults.is_deaf && self.faults.cut.contains(&from) {
+        // A fault drill cuts the links to some peers, and `is_deaf` extends that to incoming frames.
+        let is_dropped_by_drill = self.faults.is_deaf && self.faults.cut.contains(&from);
+        if is_dropped_by_drill {
             return;
         }
         let payload = match batch {

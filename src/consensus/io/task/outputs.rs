@@ -33,6 +33,7 @@ impl<D: Disk> ConsensusTask<D> {
             self.must_sync = false;
             self.status.syncs += 1;
             self.status.sync_time += began.elapsed();
+            // Everything signed so far is durable now, so the status may show it.
             let signed = self.core.signed_slot();
             self.status.signed = signed.view;
             self.status.signed_height = signed.height;
@@ -44,9 +45,10 @@ impl<D: Disk> ConsensusTask<D> {
 
     /// Drains the core's outputs: appends records to the journal and queues everything else for release.
     pub(super) fn collect_outputs(&mut self) -> Result<(), JournalError> {
-        if std::mem::take(&mut self.has_new_commands) {
+        if self.has_new_commands {
+            self.has_new_commands = false;
             // No more commands are ready, so let the core act on those that are queued.
-            self.pass_input_to_core(None, Input::Seal);
+            self.pass_local_input_to_core(Input::Seal);
         }
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -58,6 +60,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.append(&record)?;
                     self.must_sync = true;
                 }
+                // Unlike a persisted record, this one need not be durable before later outputs are released.
                 Output::Append(record) => self.append(&record)?,
                 Output::Send { to, message } => self.send(Some(to), message),
                 Output::Broadcast(message) => {

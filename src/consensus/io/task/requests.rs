@@ -63,6 +63,7 @@ impl<D: Disk> ConsensusTask<D> {
                 self.pending_outputs.extend(durable.map(PendingOutput::Durable));
                 self.submit_own_commands(submit);
             }
+            // A peer has reconnected, and may have missed these endorsements.
             ConsensusRequest::Remind { to, endorsements } => {
                 let frames = endorsements.into_iter().map(|endorsement| PendingOutput::Frame {
                     to: Some(to),
@@ -72,8 +73,8 @@ impl<D: Disk> ConsensusTask<D> {
                 self.pending_outputs.extend(frames);
             }
             ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends } => {
-                // Ignore a stale snapshot: an event that resets the application to another state may still be
-                // queued.
+                // `installed` is the height of the last checkpoint that the application loaded. If it
+                // differs from the core's, a reset is still queued and this snapshot is stale.
                 if installed == self.core.installed_height() {
                     let state = snapshot.id();
                     self.history.stage_snapshot(height, snapshot, notes);
@@ -82,13 +83,16 @@ impl<D: Disk> ConsensusTask<D> {
                         Some(end) => Input::Ends { end, snapshot: state, installed },
                         None => Input::StateAt { height, snapshot: state, installed },
                     };
-                    self.pass_input_to_core(None, input);
+                    self.pass_local_input_to_core(input);
                 }
             }
+            // One of the peer's endorsements failed verification.
             ConsensusRequest::Unsound(peer) => {
                 self.record_invalid_message(peer, ConductCounter::RefusedSignatures);
             }
-            ConsensusRequest::Heed(adjustment) => self.pass_input_to_core(None, Input::Caution(adjustment)),
+            // The timeouts of some leaders are to be shortened (CONS-O4).
+            ConsensusRequest::Heed(adjustment) => self.pass_local_input_to_core(Input::Caution(adjustment)),
+            // A drill has started or stopped.
             ConsensusRequest::Hinder(faults) => {
                 let previous = std::mem::replace(&mut self.faults, faults);
                 // The peers that were cut off have missed frames, as if their links had been down.

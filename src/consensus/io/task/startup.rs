@@ -66,6 +66,7 @@ pub fn open(
     let key = config.key.public().id();
     let identity = JournalIdentity { cluster: config.committee.cluster(), key };
     let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
+    // Any f + 1 replicas include an honest one.
     let one_honest = config.committee.size().weak_quorum();
     let me = config.me;
     let peers = config.committee.replicas().filter(|peer| *peer != me).collect();

@@ -70,7 +70,8 @@ impl<D: Disk> ConsensusTask<D> {
         links: LinkSender,
         events: mpsc::Sender<ConsensusEvent>,
     ) -> Self {
-        // Releases that read only format 1 support neither the fast checksum nor references to batches.
+        // `keeps_formats_1` keeps the journal and the messages readable for older releases, which support
+        // neither the fast checksum nor references to batches.
         if !opened.keeps_formats_1 {
             opened.history.use_checksums();
         }
@@ -118,6 +119,11 @@ impl<D: Disk> ConsensusTask<D> {
     /// Returns whether reading from peers is paused until the application catches up (rule CONS-L1).
     pub(super) const fn is_application_behind(&self) -> bool {
         self.backlog.is_full()
+    }
+
+    /// Passes an input that does not come from a peer to the core.
+    pub(super) fn pass_local_input_to_core(&mut self, input: Input) {
+        self.pass_input_to_core(None, input);
     }
 
     /// Passes an input to the core. If it is a message from the peer `from`, a rejection counts against that

@@ -130,8 +130,9 @@ struct InboundConnection {
 }
 
 impl InboundConnection {
-    /// Performs the TLS handshake and exchanges hello frames. Returns the connection and the result of
-    /// checking the peer's hello, or `None` if the connection is a probe, which only queries this replica.
+    /// Performs the TLS handshake and exchanges hello frames, which name the protocol version, cluster and
+    /// epoch. Returns the connection, along with an error if the peer's hello is invalid or differs from this
+    /// replica's. Returns `None` if the connection is a probe, which only queries this replica.
     async fn open(
         shared: &SharedLinkState,
         acceptor: &TlsAcceptor,
@@ -144,7 +145,7 @@ impl InboundConnection {
         // A key that is not in the committee belongs to a member of an earlier epoch.
         let from = shared.committee.index_of(&key);
         let mut reader = FrameReader::default();
-        let greeted = match reader.read_greeting(&mut stream).await {
+        let their_greeting = match reader.read_greeting(&mut stream).await {
             Ok(theirs) => Ok(theirs),
             // The peer is authenticated, so an invalid frame is recorded for it instead of as a refusal.
             Err(invalid @ LinkError::Frame(_)) => Err(invalid),
@@ -153,7 +154,7 @@ impl InboundConnection {
 
         // TRANSPORT-3: the response names the last process that used the peer's key, to reveal a duplicate
         // key.
-        let previous_process = match &greeted {
+        let previous_process = match &their_greeting {
             Ok(theirs) if theirs.hello == shared.hello => {
                 let peer = from.and_then(|from| shared.peer(from));
                 peer.and_then(|peer| peer.record_process(theirs.process))
@@ -164,8 +165,8 @@ impl InboundConnection {
         stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(previous_process)))).await?;
         stream.flush().await?;
 
-        let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
-        let greeted = match greeted {
+        let is_probe = their_greeting.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
+        let hello_check = match their_greeting {
             Ok(theirs) if theirs.hello == shared.hello => Ok(()),
             Ok(theirs) => Err(shared.handle_hello_mismatch(theirs.hello, &mut stream, &mut reader).await),
             Err(invalid) => Err(invalid),
@@ -175,7 +176,7 @@ impl InboundConnection {
         }
         // A former member is admitted only to receive the proof that its epoch has ended.
         let from = from.ok_or(LinkError::Closed)?;
-        Ok(Some((Self { from, stream, reader }, greeted)))
+        Ok(Some((Self { from, stream, reader }, hello_check)))
     }
 
     /// Serves this connection as the peer's current one until it closes or a newer one replaces it. Returns
@@ -193,7 +194,8 @@ impl InboundConnection {
             error = self.serve(shared, peer) => {
                 let mut status = lock(&peer.status);
                 // If a newer connection exists, the status already describes that one.
-                if matches!(connection_number.has_changed(), Ok(false)) {
+                let is_still_newest = matches!(connection_number.has_changed(), Ok(false));
+                if is_still_newest {
                     status.receiving_since = None;
                 }
                 error

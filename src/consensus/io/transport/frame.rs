@@ -207,7 +207,8 @@ impl FrameReader {
     ) -> Result<Greeting, LinkError> {
         while self.buffer.len() < HEADER_BYTES {
             let missing = HEADER_BYTES - self.buffer.len();
-            if stream.read_buf(&mut (&mut self.buffer).limit(missing)).await? == 0 {
+            let mut rest_of_header = (&mut self.buffer).limit(missing);
+            if stream.read_buf(&mut rest_of_header).await? == 0 {
                 return Err(LinkError::Closed);
             }
         }
@@ -247,7 +248,9 @@ impl FrameReader {
         };
         // Growing the buffer copies it, so grow rarely, and in proportion to the bytes received rather than
         // the declared length.
-        if self.buffer.capacity() - self.buffer.len() < missing.min(BUFFER_BYTES) {
+        let free_bytes = self.buffer.capacity() - self.buffer.len();
+        let next_read_bytes = missing.min(BUFFER_BYTES);
+        if free_bytes < next_read_bytes {
             let max_growth = (MAX_BUFFER_GROWTH_FACTOR * self.buffer.len()).max(BUFFER_BYTES);
             self.buffer.reserve(missing.clamp(BUFFER_BYTES, max_growth));
         }
@@ -266,10 +269,11 @@ enum FrameParseResult {
 
 /// Removes the first frame from `buffer` and decodes it, or returns how many bytes are still missing.
 fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
-    let Some((&[a, b, c, d, kind], rest)) = buffer.split_first_chunk() else {
+    // The header is the body's length in four little-endian bytes, followed by the frame's kind.
+    let Some((&[ref length @ .., kind], rest)) = buffer.split_first_chunk::<HEADER_BYTES>() else {
         return Ok(FrameParseResult::Missing(HEADER_BYTES - buffer.len()));
     };
-    let bytes = u32::from_le_bytes([a, b, c, d]) as usize;
+    let bytes = u32::from_le_bytes(*length) as usize;
     let limit = match kind {
         DATA_FRAME_KIND => MAX_FRAME_BYTES,
         HELLO_FRAME_KIND => HELLO_BYTES,

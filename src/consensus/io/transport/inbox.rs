@@ -89,6 +89,7 @@ impl LinkInbox {
 
         let queues = InboxState {
             peers,
+            // The consensus task replaces these two functions when it starts.
             is_priority: |_| false,
             decode_batch: |_| None,
             next_peer: 0,
@@ -107,12 +108,13 @@ impl LinkInbox {
             if let Some(inbound) = self.try_recv() {
                 return Some(inbound);
             }
+            // Frames may be queued nevertheless, from a peer that is paused for sending invalid ones.
             let (pause_end, senders_are_gone) = {
                 let queues = self.0.lock();
                 (queues.next_pause_end(), queues.senders_are_gone)
             };
             match pause_end {
-                // Retry when the cooldown ends or a frame arrives, whichever happens first.
+                // Retry when the pause ends or a frame arrives, whichever happens first.
                 Some(end) => drop(timeout_at(end, self.0.arrived.notified()).await),
                 None if senders_are_gone => return None,
                 None => self.0.arrived.notified().await,
@@ -155,8 +157,8 @@ impl InboxSender {
     /// Queues a frame from a peer, waiting until that peer's queue has capacity.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), InboxClosedError> {
         let decode_batch = self.lock().decode_batch;
-        // `try_enqueue` takes the frame out of the `Option` only if it fits.
-        let mut inbound = Some(InboundFrame { from, batch: decode_batch(&frame), frame });
+        // If the frame is a batch of commands, it is decoded here and not in the consensus task.
+        let inbound = InboundFrame { from, batch: decode_batch(&frame), frame };
         loop {
             {
                 let mut queues = self.lock();
@@ -164,7 +166,9 @@ impl InboxSender {
                     return Err(InboxClosedError);
                 }
                 let is_priority = queues.is_priority;
-                if queues.peers[from.as_usize()].try_enqueue(&mut inbound, is_priority) {
+                let queue = &mut queues.peers[from.as_usize()];
+                if queue.has_capacity_for(&inbound) {
+                    queue.enqueue(inbound, is_priority);
                     break;
                 }
             }
@@ -217,19 +221,17 @@ impl InboxState {
 }
 
 impl PeerInboxQueue {
-    /// Moves the frame into the queue if it fits, and returns whether it did. An empty queue accepts a frame
-    /// of any size.
-    fn try_enqueue(&mut self, inbound: &mut Option<InboundFrame>, is_priority: fn(&[u8]) -> bool) -> bool {
-        let bytes = inbound.as_ref().map_or(0, InboundFrame::memory_bytes);
-        let full = self.len() >= MAX_INCOMING_FRAMES || self.bytes + bytes > MAX_INCOMING_BYTES;
-        if full && self.len() > 0 {
-            return false;
-        }
-        self.bytes += bytes;
-        let has_priority = inbound.as_ref().is_some_and(|inbound| is_priority(&inbound.frame));
-        let frames = if has_priority { &mut self.priority } else { &mut self.others };
-        frames.extend(inbound.take());
-        true
+    /// Returns whether the frame fits. An empty queue accepts a frame of any size.
+    fn has_capacity_for(&self, inbound: &InboundFrame) -> bool {
+        let is_within_limits =
+            self.len() < MAX_INCOMING_FRAMES && self.bytes + inbound.memory_bytes() <= MAX_INCOMING_BYTES;
+        is_within_limits || self.len() == 0
+    }
+
+    fn enqueue(&mut self, inbound: InboundFrame, is_priority: fn(&[u8]) -> bool) {
+        self.bytes += inbound.memory_bytes();
+        let frames = if is_priority(&inbound.frame) { &mut self.priority } else { &mut self.others };
+        frames.push_back(inbound);
     }
 
     fn pop_frame(&mut self) -> Option<InboundFrame> {

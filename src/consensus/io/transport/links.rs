@@ -136,6 +136,7 @@ impl PeerLinks {
             committee,
         });
 
+        // Sending `true` makes the dialling tasks flush their queues and stop.
         let (closing, closed) = watch::channel(false);
         let mut dialling = JoinSet::new();
         for (index, key) in others {
@@ -206,7 +207,8 @@ pub async fn serve_epoch_end_proofs(
         epoch_ending: watch::Sender::new(None),
         committee,
     };
-    match accept::accept_all(Arc::new(shared), listener, acceptor).await {}
+    let never_returns = accept::accept_all(Arc::new(shared), listener, acceptor);
+    match never_returns.await {}
 }
 
 impl Drop for PeerLinks {

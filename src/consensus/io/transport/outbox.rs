@@ -71,16 +71,19 @@ impl Outbox {
     /// frames if the previous batch had no space for bulk frames.
     pub(super) fn take_batch(&mut self, bytes: usize) -> Vec<Bytes> {
         let mut batch = Vec::new();
-        let mut capacity = bytes / 2;
+        let expedited_quota = bytes / 2;
+        let mut capacity = expedited_quota;
         self.expedited.fill_batch(&mut batch, &mut capacity);
-        capacity += bytes - bytes / 2;
-        let begins_with_bulk = std::mem::take(&mut self.bulk_is_next);
+        // The other frames get the second half, and whatever is left of the first.
+        capacity += bytes - expedited_quota;
+        let begins_with_bulk = self.bulk_is_next;
         if begins_with_bulk {
             self.bulk.move_oldest_to_batch(&mut batch, &mut capacity);
         }
         self.urgent.fill_batch(&mut batch, &mut capacity);
         // Bulk frames go first in at most every other batch, so that they cannot starve urgent frames either.
-        self.bulk_is_next = capacity == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
+        let is_bulk_crowded_out = capacity == 0 && !self.bulk.frames.is_empty();
+        self.bulk_is_next = is_bulk_crowded_out && !begins_with_bulk;
         self.bulk.fill_batch(&mut batch, &mut capacity);
         batch
     }

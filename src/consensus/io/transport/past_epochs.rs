@@ -57,11 +57,11 @@ async fn send_epoch_end_proof<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     reader: &mut FrameReader,
 ) {
-    let reported = async {
+    let send = async {
         stream.write_all(&encode_frame(&LinkFrame::Ended(ending.clone()))).await?;
         stream.flush().await
     };
-    if reported.await.is_ok() {
+    if send.await.is_ok() {
         // Closing a socket with unread data resets the connection, so wait for the remote side to close
         // first.
         while reader.next(stream).await.is_ok() {}
@@ -85,8 +85,9 @@ pub async fn fetch_epoch_end_proof(
     Ok(response.ending)
 }
 
-/// Asks a peer whether a replica with this key has connected to it in this epoch. The peer keeps this
-/// information only until it restarts.
+/// Asks a peer, given by its key and address, whether a replica with the key `secret` has connected to it in
+/// this epoch. Queries like this one (probes) do not count. The peer keeps this information only until it
+/// restarts.
 pub async fn peer_has_seen_key(
     cluster: Digest,
     epoch: Epoch,

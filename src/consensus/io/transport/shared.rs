@@ -147,13 +147,14 @@ impl PeerLinkState {
         previous
     }
 
-    /// Marks the outbound connection as established. `met_another` is true if the peer last saw a different
-    /// process with this replica's key. This shows that two processes share the key only if this process has
-    /// connected to the peer before.
-    pub(super) fn mark_connected(&self, since: UnixMillis, met_another: bool) {
+    /// Marks the outbound connection as established. `peer_saw_other_process` is set if the last connection
+    /// to the peer with this replica's key came from a different process.
+    pub(super) fn mark_connected(&self, since: UnixMillis, peer_saw_other_process: bool) {
         let peer_index = {
             let mut status = lock(&self.status);
-            status.says_key_in_use |= met_another && status.connects > 0;
+            // On the first connection, the other process may just be this replica before its restart.
+            let has_connected_before = status.connects > 0;
+            status.says_key_in_use |= peer_saw_other_process && has_connected_before;
             status.sending_since = Some(since);
             status.connects += 1;
             status.peer

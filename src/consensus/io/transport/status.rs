@@ -100,12 +100,13 @@ struct PingSample {
 }
 
 impl PingHistory {
-    /// Records an answered ping. `sent` is measured by the local clock and `answered` by the peer's clock.
+    /// Stores an answered ping's round-trip time and how far the peer's clock is ahead, dropping the oldest
+    /// sample if necessary. `sent` is measured by the local clock and `answered` by the peer's clock.
     pub(super) fn add(&mut self, sent: UnixMillis, answered: UnixMillis, round_trip: Duration) {
         // Assume that the peer read its clock halfway through the round trip.
-        let half = i128::try_from(round_trip.as_millis() / 2).unwrap_or(i128::MAX);
-        let ahead = i128::from(answered.as_millis()) - i128::from(sent.as_millis());
-        let bounded = ahead.saturating_sub(half).clamp(i64::MIN.into(), i64::MAX.into());
+        let one_way_ms = i128::try_from(round_trip.as_millis() / 2).unwrap_or(i128::MAX);
+        let clock_difference_ms = i128::from(answered.as_millis()) - i128::from(sent.as_millis());
+        let bounded = clock_difference_ms.saturating_sub(one_way_ms).clamp(i64::MIN.into(), i64::MAX.into());
         let clock_ahead_ms = i64::try_from(bounded).expect("it was clamped");
         if self.0.len() == PING_SAMPLES {
             self.0.pop_front();

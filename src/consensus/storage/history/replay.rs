@@ -115,40 +115,53 @@ impl HistoryReplay {
                 let piece = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
                 return self.replay_checkpoint_part(piece, entry.location);
             }
-            APPLICATION_ENTRY_KIND if !self.needs_checkpoint => self.notes.push(entry.location),
             // A checkpoint record starts a segment, so no later outline refers to a skipped batch (EARLY-3).
-            BATCH_ENTRY_KIND if !self.needs_checkpoint => {
+            APPLICATION_ENTRY_KIND | BATCH_ENTRY_KIND | CONSENSUS_ENTRY_KIND | OUTLINE_ENTRY_KIND
+                if self.needs_checkpoint => {}
+            APPLICATION_ENTRY_KIND => self.notes.push(entry.location),
+            BATCH_ENTRY_KIND => {
                 self.outlines.add_batch(entry).ok_or(HistoryOpenError::UnknownEntry)?;
             }
-            CONSENSUS_ENTRY_KIND | OUTLINE_ENTRY_KIND if !self.needs_checkpoint => {
-                let record = if entry.kind == OUTLINE_ENTRY_KIND {
-                    self.outlines.read_outline(entry).map(ConsensusRecord::Block)
-                } else {
-                    borsh::from_slice(entry.payload).ok()
-                };
-                let record = record.ok_or(HistoryOpenError::UnknownEntry)?;
-                self.archive.index_record(&record, entry.location);
-                match self.recovery.replay_record(record) {
-                    // Earlier releases could refer to a block that only existed in a removed segment. A later
-                    // checkpoint record contains everything that is needed.
-                    Err(missing @ RecoveryError::MissingBlock(_)) if self.is_pruned == Some(true) => {
-                        let fresh = Self::new(self.config.clone());
-                        *self = Self {
-                            needs_checkpoint: true,
-                            skipped_for: Some(missing),
-                            is_pruned: Some(true),
-                            ..fresh
-                        };
-                    }
-                    result => drop(result?),
-                }
+            CONSENSUS_ENTRY_KIND => {
+                let record = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
+                self.replay_consensus_record(record, entry.location)?;
             }
-            APPLICATION_ENTRY_KIND | CONSENSUS_ENTRY_KIND | BATCH_ENTRY_KIND | OUTLINE_ENTRY_KIND => {}
+            // An outline is a block that refers to the commands of earlier batches.
+            OUTLINE_ENTRY_KIND => {
+                let block = self.outlines.read_outline(entry).ok_or(HistoryOpenError::UnknownEntry)?;
+                self.replay_consensus_record(ConsensusRecord::Block(block), entry.location)?;
+            }
             _ => return Err(HistoryOpenError::UnknownEntry),
         }
         // A checkpoint record's entries are consecutive, so one that was interrupted will never be completed.
         self.partial_record = None;
         Ok(())
+    }
+
+    /// Indexes a consensus record and replays it in the core. If it refers to a block that was pruned, the
+    /// replay starts again at the next checkpoint record.
+    fn replay_consensus_record(
+        &mut self,
+        record: ConsensusRecord,
+        location: EntryLocation,
+    ) -> Result<(), HistoryOpenError> {
+        self.archive.index_record(&record, location);
+        match self.recovery.replay_record(record) {
+            Ok(_) => Ok(()),
+            // Earlier releases could refer to a block that only existed in a removed segment. A later
+            // checkpoint record contains everything that is needed.
+            Err(missing @ RecoveryError::MissingBlock(_)) if self.is_pruned == Some(true) => {
+                let fresh = Self::new(self.config.clone());
+                *self = Self {
+                    needs_checkpoint: true,
+                    skipped_for: Some(missing),
+                    is_pruned: Some(true),
+                    ..fresh
+                };
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Adds one entry to the checkpoint record that is being read, and applies the record at its last entry.
