@@ -47,7 +47,8 @@ pub fn reason_prevents_detection(by: &str) -> bool {
     [REASON_UNUSABLE_SERIES, REASON_UNDECIDED].contains(&by)
 }
 
-/// Lists all blocked policies after a control cycle.
+/// Lists the policies that cannot do their job after a control cycle, each with a label for the cause (`by`)
+/// and a description (`detail`).
 #[must_use]
 pub fn list_blocked_policies(
     report: &PlanningReport,
@@ -61,10 +62,10 @@ pub fn list_blocked_policies(
         by,
         detail,
     });
-    let halted = cycle.state().halted_templates().iter().map(|(name, halt)| BlockedPolicy {
-        policy: quorate_documents::pattern::split_halt_name(name).0.to_owned(),
-        by: REASON_TEMPLATE_HALTED,
-        detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
+    let halted = cycle.state().halted_templates().iter().map(|(name, halt)| {
+        let (template, _pattern) = quorate_documents::pattern::split_halt_name(name);
+        let detail = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string();
+        BlockedPolicy { policy: template.to_owned(), by: REASON_TEMPLATE_HALTED, detail }
     });
     let without_data = policies_without_data(report)
         .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
@@ -95,11 +96,13 @@ pub fn policies_without_data(report: &PlanningReport) -> impl Iterator<Item = Bl
     }
     // The instances of a template are adjacent in the report.
     report.policies.chunk_by(|one, next| declared_name(one) == declared_name(next)).filter_map(|lines| {
-        let (by, detail) = lines[0].decision.blocked_reason()?;
+        let first = &lines[0];
+        let (by, detail) = first.decision.blocked_reason()?;
+        // The comparison only avoids formatting the same reason for every instance.
         let all_lack_data = lines
             .iter()
-            .all(|line| line.decision == lines[0].decision || line.decision.blocked_reason().is_some());
-        all_lack_data.then(|| BlockedPolicy { policy: declared_name(&lines[0]).to_owned(), by, detail })
+            .all(|line| line.decision == first.decision || line.decision.blocked_reason().is_some());
+        all_lack_data.then(|| BlockedPolicy { policy: declared_name(first).to_owned(), by, detail })
     })
 }
 
@@ -166,11 +169,9 @@ fn explain_missing_series(
     let Some(policy) = genesis.policies[indices].first() else { return status };
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
     let mut indicator_readings = indicators.zip(genesis.readings_for_policy(index, readings));
-    let Some((indicator, _)) = indicator_readings
-        .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
-    else {
-        return status;
-    };
+    let never_sampled = indicator_readings
+        .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }));
+    let Some((indicator, _)) = never_sampled else { return status };
     let name = indicator.selector.name.escape_debug();
     match catalog.explain_missing_value(indicator) {
         MissingValueDiagnosis::Nothing => {

@@ -42,6 +42,7 @@ impl Cycle {
         let last_signed_totals = || newest.map(|(_, totals)| totals.clone()).unwrap_or_default();
         let mut totals = self.counts.before_start.get_or_insert_with(last_signed_totals).clone();
         let is_peer = |peer| peer != self.me && self.committee.key(peer).is_some();
+        // The cycle itself counts the peers' differing endorsements. `extend` adds to the existing totals.
         totals.extend(
             observed.iter().chain(self.counts.endorsements.iter()).filter(|(peer, ..)| is_peer(*peer)),
         );

@@ -147,9 +147,13 @@ impl CycleDriver {
             // The epoch has just changed, so leave no window unreported.
             ReportSchedule::continue_after(*window, parameters)
         } else if start.follows_previous_epoch {
-            // Start with the oldest window before its deadline. The monitor skips those that it has closed.
-            let expired = now.minus(parameters.deadline).minus(parameters.window);
-            ReportSchedule::continue_after(WindowIndex::from_time(expired, parameters.window), parameters)
+            // Start with the oldest window whose deadline has not passed, which follows the newest expired
+            // one. The monitor skips those that it has closed.
+            let in_newest_expired = now.minus(parameters.deadline).minus(parameters.window);
+            ReportSchedule::continue_after(
+                WindowIndex::from_time(in_newest_expired, parameters.window),
+                parameters,
+            )
         } else {
             ReportSchedule::resume_after(cycle.newest_reported_window(), parameters, now)
         };
@@ -186,12 +190,15 @@ impl CycleDriver {
         self.cycle.set_withheld_endorsements(self.gate.withheld_endorsements());
     }
 
-    /// Starts the periodic work. Call it every [`ReportSchedule::check_interval`].
+    /// Schedules the periodic work, and updates the limit on repeated plans and the adjustment of the
+    /// consensus timers. Call it every [`ReportSchedule::check_interval`].
     pub fn handle_tick(&mut self, now: UnixMillis) {
         let parameters = self.cycle.state.genesis().parameters;
         self.schedule.set_parameters(parameters);
-        // DRIVER-6: work on plans that keep expiring would stop an overloaded replica from catching up.
+        // DRIVER-6: a replica that lags signs only some of the plans that repeat the previous cycle's. Work
+        // on plans that keep expiring would stop it from catching up.
         self.cycle.repeat_limit = repeat_limit(self.lag.measure(now), parameters.activation_limit);
+        // `poll_output` does the rest of the work for this tick.
         self.tick = Some(now);
         let adjustment = self.cycle.timer_adjustment();
         if adjustment != self.timer_adjustment {
@@ -200,8 +207,9 @@ impl CycleDriver {
         }
     }
 
-    /// Reports a closed window, and returns false if the gate forbids that (DRIVER-3). `observed` has the
-    /// counts that consensus has collected about the peers. Without them, no conduct statement is signed.
+    /// Reports a closed window. Returns `false`, and signs nothing, while this replica's clock or journal is
+    /// in doubt (DRIVER-3). `observed` has the counts that consensus has collected about the peers. Without
+    /// them, no conduct statement is signed.
     pub fn report_window(
         &mut self,
         closed: WindowResult,
@@ -231,11 +239,14 @@ impl CycleDriver {
             return None;
         }
         self.cycle.commit(&committed.block);
-        let ends = self.cycle.epoch_end_at_block(committed);
-        self.ended = ends.is_some().then_some(height);
+        let epoch_end = self.cycle.epoch_end_at_block(committed);
+        let is_last_block = epoch_end.is_some();
+        if is_last_block {
+            self.ended = Some(height);
+        }
         let interval = self.cycle.state.genesis().parameters.checkpoint_interval;
-        let is_due = ends.is_some() || height.number().is_multiple_of(interval);
-        is_due.then_some(DueCheckpoint { height, installed: self.installed, ends })
+        let is_due = is_last_block || height.number().is_multiple_of(interval);
+        is_due.then_some(DueCheckpoint { height, installed: self.installed, ends: epoch_end })
     }
 
     /// Handles a peer's endorsement, and fails like [`Cycle::receive_endorsement`].
@@ -273,8 +284,10 @@ impl CycleDriver {
         Ok(())
     }
 
-    /// Returns the next output in order, or `None` if there is none.
+    /// Returns the next output in order, or `None` if there is none. If a tick is pending, it first returns
+    /// each window that is due to close, and then runs the cycle's periodic work.
     pub fn poll_output(&mut self) -> Option<DriverOutput> {
+        const IDLE_QUEUE_CAPACITY: usize = 64;
         if let Some(now) = self.tick {
             // DRIVER-2: due windows are closed before the timers run.
             if let Some(window) = self.schedule.take_due_window(now.minus(self.closing_delay())) {
@@ -291,7 +304,7 @@ impl CycleDriver {
         }
         if self.outputs.is_empty() {
             // Release the queue's memory after a window with thousands of plans.
-            self.outputs.shrink_to(64);
+            self.outputs.shrink_to(IDLE_QUEUE_CAPACITY);
             self.collect_outputs();
         }
         self.outputs.pop_front()
@@ -361,7 +374,9 @@ impl CycleDriver {
         }
     }
 
-    /// Queues the cycle's outputs: its events, then one batch, then the certificates (DRIVER-4).
+    /// Queues the cycle's outputs: first its events, and then one batch of signing records to journal and of
+    /// messages to send. Certified heads and advice are held in the batch until its records are durable
+    /// (DRIVER-4).
     fn collect_outputs(&mut self) {
         let mut batch = OutgoingBatch::default();
         let mut certificates = Vec::new();

@@ -88,10 +88,12 @@ impl EpochEndProof {
         if record.checkpoint.checkpoint().view == View::ZERO {
             return None;
         }
-        let next = find_epoch_end_chunk(&record.snapshot)?;
+        // A final snapshot has the next root in its first chunk. Prove that this chunk is part of it.
+        let next_root_chunk = find_epoch_end_chunk(&record.snapshot)?;
         let leaves: Vec<_> = record.snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::build_for_leaf(&leaves, 0)?;
-        let next = ProvenChunk { bytes: Arc::clone(next), proof };
+        let first_chunk = 0;
+        let proof = InclusionProof::build_for_leaf(&leaves, first_chunk)?;
+        let next = ProvenChunk { bytes: Arc::clone(next_root_chunk), proof };
         Some(Self::Certified { last: Box::new(record.checkpoint.clone()), next })
     }
 
@@ -122,13 +124,17 @@ impl EpochEndProof {
     pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EpochEndProofError> {
         let next = match self {
             Self::Certified { last, next } => verify_certified_end(root, last, next)?,
+            // The epoch lost its quorum, so only the owners signed its end, in a recovery root.
             Self::Lost { next } => VerifiedRoot::verify_successor(root.as_predecessor(), next)?,
         };
         // A proof without a certificate needs a recovery root, and a certified end must not have one.
         if matches!(self, Self::Lost { .. }) != next.root().recovery.is_some() {
             return Err(EpochEndProofError::NotAnEnd);
         }
-        if let Some(rules) = next.root().rules.filter(|rules| Rules::from_number(*rules).is_none()) {
+        // The next epoch may use rules that this release does not implement.
+        if let Some(rules) = next.root().rules
+            && Rules::from_number(rules).is_none()
+        {
             return Err(EpochEndProofError::NewerRules { epoch: next.committee().epoch(), rules });
         }
         Ok(next)

@@ -65,6 +65,7 @@ impl Cycle {
         }
         let is_withheld = match self.withheld {
             WithheldEndorsements::Nothing => false,
+            // The database is too far behind for plans and advice, but heads are still signed.
             WithheldEndorsements::Plans => subject.kind != SubjectKind::Head,
             WithheldEndorsements::Everything => true,
         };
@@ -153,15 +154,18 @@ impl Cycle {
         }
     }
 
+    /// Drops the records of what this replica signed in earlier cycles for targets and policies that have
+    /// been removed. The records of heads are kept.
     pub(crate) fn drop_obsolete_signing_records(&mut self) {
         let state = &self.state;
         let present: BTreeSet<&str> =
             state.genesis().present_targets().map(|(_, target)| target.id.as_str()).collect();
-        self.signing_records.prune_removed_subjects(state.cycle().number(), |kind, name| match kind {
+        let is_removed = |kind, name: &str| match kind {
             SubjectKind::Plan => !present.contains(name),
             SubjectKind::Advice => !state.has_policy(name),
             SubjectKind::Head => false,
-        });
+        };
+        self.signing_records.prune_removed_subjects(state.cycle().number(), is_removed);
     }
 
     pub(crate) fn record_signature(&mut self, record: SigningRecord) {

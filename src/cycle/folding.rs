@@ -42,8 +42,10 @@ impl Cycle {
             }
             self.apply_command(command.head(), body, &mut folded);
         }
+        // The end of a block yields the heads that it renewed. These involve no findings.
         for head in self.state.end_block() {
-            self.process_change(&head, Vec::new(), &mut folded.changes);
+            let no_findings = Vec::new();
+            self.process_change(&head, no_findings, &mut folded.changes);
             folded.changes.push(head);
         }
         if folded.changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
@@ -53,7 +55,8 @@ impl Cycle {
         self.outputs.insert(first_new_output, CycleOutput::Folded(folded));
     }
 
-    /// Applies one command and processes its changes. If it closes windows, runs a control cycle on the
+    /// Applies one command, given as its own `head` (header) and a `body` that other commands may share. Its
+    /// changes are processed and appended to `folded`. If it closes windows, runs a control cycle on the
     /// newest.
     fn apply_command(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
         let applied = self.state.apply_in_block(head, body);
@@ -158,9 +161,11 @@ impl Cycle {
             let index = state.genesis().target_index(id)?;
             state.target(index).map(|target| target.state)
         };
+        // A series of events has samples only when something happens, so its silence is not a lack of data.
         let expects_values = |index| state.value_origin(index) != ValueOrigin::Events;
         let (found, undecided) = self.analyzer.evaluate_window(closed, now, &target_state, &expects_values);
         self.undecided = undecided;
+        // Record whether the workers that were added to pools have helped.
         self.record_gains(changes);
         let cycle = closed.cycle;
         changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));

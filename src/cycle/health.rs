@@ -59,8 +59,9 @@ impl WindowProgress {
             && agreed >= self.started_at.plus(parameters.window.times(WARM_UP_WINDOWS))
     }
 
-    /// Returns how far the newest closed window lags behind the current time. `now` must come from the
-    /// replica's own clock, because the cluster's agreed time stops without a quorum.
+    /// Returns how long after its end the newest closed window closed, or how overdue the next window is if
+    /// that is clearly longer. `now` must come from the replica's own clock, because the cluster's agreed
+    /// time stops without a quorum.
     #[must_use]
     pub fn window_lag(
         &self,
@@ -70,8 +71,8 @@ impl WindowProgress {
     ) -> Millis {
         let Some(newest) = newest else { return self.closing_lag };
         let overdue = now.since(newest.next().end_time(parameters.window));
-        // The next window counts only once it is clearly later than the last one was.
-        if overdue > self.closing_lag.plus(parameters.window) { overdue } else { self.closing_lag }
+        let is_clearly_later = overdue > self.closing_lag.plus(parameters.window);
+        if is_clearly_later { overdue } else { self.closing_lag }
     }
 
     /// Returns the time since which every closed window has been empty.

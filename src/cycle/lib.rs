@@ -157,16 +157,18 @@ impl Cycle {
     /// Creates a control cycle that has not applied any command yet.
     pub fn new(config: CycleConfig) -> Result<Self, GenesisError> {
         let CycleConfig { genesis, committee, operators, former, me, key } = config;
-        let committees = former.iter().map(|root| root.committee().clone()).collect();
+        // `former` holds the roots of the earlier epochs, oldest first.
+        let former_committees = former.iter().map(|root| root.committee().clone()).collect();
         // `genesis` carries this epoch's rules, but roots refer to the digest of the original genesis.
-        let bootstrap = former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
+        let original_genesis_digest =
+            former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
         let mut collector = EndorsementCollector::new(Arc::clone(&committee), me);
         collector.set_documents_per_cycle(genesis.policies.len());
         Ok(Self {
             analyzer: Analyzer::new(&genesis),
             undecided: BTreeSet::new(),
             state: ReplicatedState::new(genesis, Committee::clone(&committee), operators)?
-                .with_history(bootstrap, committees),
+                .with_history(original_genesis_digest, former_committees),
             previous_root: former.last().cloned(),
             collector,
             signing_records: SigningRecords::default(),
@@ -237,7 +239,7 @@ impl Cycle {
         if self.state.should_submit_clock_reading(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
             let tick = ClockReading { replica: self.me, signed_at: now };
-            let signed = tick.sign(&self.committee.domain(0), &self.key);
+            let signed = tick.sign(&self.committee.domain(reports::NO_CONSENSUS_PROTOCOL), &self.key);
             self.outputs.push_back(CycleOutput::Submit(ControlCommand::Tick(signed).encode()));
         }
         self.confirm_waiting_requests(now);

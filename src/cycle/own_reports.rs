@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use crate::{Cycle, CycleOutput, Purpose, SigningRecord};
+use crate::{Cycle, CycleOutput, Purpose, SigningRecord, reports::NO_CONSENSUS_PROTOCOL};
 use quorate_documents::{
     genesis::Genesis,
     observation::{MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary},
@@ -14,8 +14,9 @@ use quorate_monitor::UnseenSources;
 use quorate_types::{Digest, SourceId, UnixMillis, WindowIndex};
 
 impl Cycle {
-    /// Signs and submits this replica's report for a window. Does nothing if the window was already reported,
-    /// even if the summary differs.
+    /// Signs and submits this replica's report for a window. `unseen` lists the sources whose samples it may
+    /// have missed. Does nothing if this window or a later one was already reported, even if the summary
+    /// differs.
     pub fn report_window(
         &mut self,
         window: WindowIndex,
@@ -73,7 +74,7 @@ impl Cycle {
     /// Signs a report, records the signature, and then submits the report to consensus.
     fn submit_report(&mut self, header: ReportHeader, body: Vec<u8>) {
         let ReportHeader { window, signed_at, .. } = header;
-        let report = header.sign(&self.committee.domain(0), &self.key);
+        let report = header.sign(&self.committee.domain(NO_CONSENSUS_PROTOCOL), &self.key);
         let command = EncodedCommand::from_report(report, body);
         self.record_signature(SigningRecord::Report {
             window,
@@ -89,9 +90,17 @@ impl Cycle {
 /// carries. That form lists only sources that the current policies and targets name, because every replica
 /// has the same list of those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
-    // `sources` may have lost samples. For `unheard`, only a lack of samples proves nothing. The two `others`
-    // flags say the same of sources that are not listed, and `anything` covers every source.
-    let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
+    let UnseenSources {
+        // Samples of any source may have been lost.
+        anything,
+        // These sources may have lost samples, and so may unlisted ones if `others` is set.
+        sources,
+        others,
+        // The silence of these sources proves nothing, nor that of unlisted ones if `unheard_others` is set.
+        unheard,
+        unheard_others,
+        selection: _,
+    } = unseen;
     let rules = genesis.rules;
     let named_sources = genesis.named_sources();
     let only_named = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
@@ -110,7 +119,8 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
         let unheard = if *anything {
             UnconfirmedSources::Anybody
         } else {
-            to_unconfirmed(&(sources | unheard), *others || *unheard_others)
+            let lost_or_unheard = sources.union(unheard).cloned().collect();
+            to_unconfirmed(&lost_or_unheard, *others || *unheard_others)
         };
         return MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() });
     }

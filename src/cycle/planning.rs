@@ -44,8 +44,11 @@ fn plans_to_skip<'a>(
     let repeats = current.intersection(previous);
     let count = repeats.clone().count() as u64;
     let mut skipped = BTreeSet::new();
-    for (turn, plan) in (cycle.number() * limit..).zip(repeats) {
-        if turn % count >= limit {
+    // The plans form a ring, in which the first `limit` positions are signed. Each cycle turns it by `limit`.
+    let rotation = cycle.number() * limit;
+    for (index, plan) in (0..).zip(repeats) {
+        let position = (rotation + index) % count;
+        if position >= limit {
             skipped.insert(plan);
         }
     }
@@ -92,6 +95,7 @@ impl Cycle {
         let has_skipped = !skipped.is_empty();
 
         let bundles = Vec::from_iter(planned.bundles.into_iter().map(Arc::from));
+        // There is more than one bundle only after a veto. The result refers to the first.
         let bundle = bundles.first().cloned();
         folded.bundles.extend(bundles);
         self.vetoes.extend(planned.vetoes);
@@ -107,6 +111,7 @@ impl Cycle {
         for (subject, body) in to_endorse {
             self.endorse(&subject, PLAN_TYPE, body);
         }
+        // This replica vetoed these plans, but peers that run a release without the veto may sign them.
         self.expect_endorsements(&planned.unsigned);
         for (policy, advice) in planned.advice {
             folded.changes.extend(self.state.record_advice(&policy, &advice));
@@ -147,11 +152,15 @@ impl Cycle {
             snapshot.restraints.floors = self.capacity_floors(snapshot.now);
             snapshot
         };
-        let complete = LazyCell::new(|| take_snapshot(&|_| true));
-        let plan_from =
-            |snapshot: &_| plan_with_vetoes(VetoCheck::new(self, snapshot, &all_findings), &|| &complete);
-        // A second snapshot of most targets would cost more than it saves.
-        if 2 * affected.len() > genesis.targets.len() {
+        let every_target = |_| true;
+        let complete = LazyCell::new(|| take_snapshot(&every_target));
+        let plan_from = |snapshot: &_| {
+            let veto_check = VetoCheck::new(self, snapshot, &all_findings);
+            plan_with_vetoes(veto_check, &|| &complete)
+        };
+        // The complete snapshot may be needed anyway, so a partial one pays off only if it is small.
+        let affects_most_targets = 2 * affected.len() > genesis.targets.len();
+        if affects_most_targets {
             return plan_from(&complete);
         }
         let partial = take_snapshot(&|index| affected.contains(&index));

@@ -11,6 +11,9 @@ use quorate_documents::observation::SignedReport;
 use quorate_knowledge::log::{change::FoldChange, command::ControlCommand, refusal::ReportRefusal};
 use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
+/// The protocol number in the signing domain of statements that are not consensus messages.
+pub(crate) const NO_CONSENSUS_PROTOCOL: u8 = 0;
+
 /// How many windows before the newest closed one are always remembered, to detect conflicting reports. This
 /// is twice the number of windows that can be open at once, so a report that is committed late is still
 /// compared with the same replica's earlier report.
@@ -51,7 +54,7 @@ impl DoubleReportDetector {
         let received = self.by_replica.entry(replica).or_default();
         if let Some(first) = received.get(&window) {
             let signed = |report: &SignedReport| SignedStatement {
-                bytes: report.header.signing_bytes(&committee.domain(0)),
+                bytes: report.header.signing_bytes(&committee.domain(NO_CONSENSUS_PROTOCOL)),
                 signature: report.signature,
             };
             let contradicts = first.header != report.header;

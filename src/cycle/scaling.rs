@@ -50,10 +50,12 @@ impl Cycle {
     pub(crate) fn capacity_floors(&self, now: UnixMillis) -> BTreeMap<TargetId, CapacityFloor> {
         let genesis = self.state.genesis();
         let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
-        let shrinkable: BTreeSet<&TargetId> = actions
-            .filter(|action| matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
-            .map(|action| &action.target)
-            .collect();
+        let may_shrink = |change| {
+            matches!(change, ActionKind::AddSlots(added) if added < 0)
+                || matches!(change, ActionKind::SetSlots(_))
+        };
+        let shrinkable: BTreeSet<&TargetId> =
+            actions.filter(|action| may_shrink(action.change)).map(|action| &action.target).collect();
         let is_scheduled = |policy: &Policy| {
             genesis.governance.schedule_for(&policy.name).is_none_or(|schedule| {
                 let calendar = genesis.governance.calendars.get(&schedule.calendar);
@@ -62,14 +64,15 @@ impl Cycle {
         };
         let mut floors = BTreeMap::<TargetId, CapacityFloor>::new();
         for (index, policy) in genesis.policies.iter().enumerate() {
+            let Some(action) = &policy.action else { continue };
+            let Some(slots) = self.analyzer.capacity_floor(index, now) else { continue };
+            if !shrinkable.contains(&action.target) {
+                continue;
+            }
+            let may_act_now = acting_target(policy, genesis).is_some() && is_scheduled(policy);
             // If several policies size one pool, the largest size applies.
-            if let Some(action) = &policy.action
-                && let Some(slots) = self.analyzer.capacity_floor(index, now)
-                && shrinkable.contains(&action.target)
-                && acting_target(policy, genesis).is_some()
-                && is_scheduled(policy)
-                && floors.get(&action.target).is_none_or(|other| other.slots < slots)
-            {
+            let is_largest = floors.get(&action.target).is_none_or(|other| other.slots < slots);
+            if may_act_now && is_largest {
                 floors.insert(action.target.clone(), CapacityFloor { policy: policy.name.clone(), slots });
             }
         }

@@ -83,7 +83,10 @@ struct EndorsementHistory {
 }
 
 impl EndorsementHistory {
+    /// Records the digest that was signed for a sequence number. Beyond the limit, the oldest record is
+    /// dropped, and `forgotten` rises to its number so that it is never signed again.
     fn insert(&mut self, number: u64, digest: Digest) {
+        // There is a history for every target, so avoid spare capacity.
         self.endorsed.reserve_exact(1);
         match self.endorsed.binary_search_by_key(&number, |(known, _)| *known) {
             Ok(index) => self.endorsed[index] = (number, digest),
@@ -123,6 +126,7 @@ impl SigningRecords {
                 let EndorsementSubject { kind, number, of } = subject;
                 self.endorsed.entry((kind, of)).or_default().insert(number, digest);
             }
+            // Any number up to this one may have been signed, but those records were dropped.
             SigningRecord::Forgotten(EndorsementSubject { kind, number, of }) => {
                 let history = self.endorsed.entry((kind, of)).or_default();
                 history.forgotten = history.forgotten.max(Some(number));
@@ -135,7 +139,8 @@ impl SigningRecords {
         let history = self.endorsed.get(&(subject.kind, subject.of.clone()));
         match history.map_or(SigningStatus::New, |history| history.status(subject.number)) {
             SigningStatus::New => {
-                // The name may have been signed for earlier, and then removed.
+                // A target or policy of this name may have been removed earlier. One entry with a reserved
+                // name holds the highest number that was signed for any removed name.
                 let dropped = self.endorsed.get(&(subject.kind, REMOVED_SUBJECTS_KEY.to_owned()));
                 dropped.map_or(SigningStatus::New, |dropped| dropped.status(subject.number))
             }
@@ -152,12 +157,14 @@ impl SigningRecords {
         is_removed: impl Fn(SubjectKind, &str) -> bool,
     ) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), history: &mut EndorsementHistory| {
-            name != REMOVED_SUBJECTS_KEY && history.newest_number() < Some(below) && is_removed(*kind, name)
+            let is_old = history.newest_number().is_none_or(|newest| newest < below);
+            name != REMOVED_SUBJECTS_KEY && is_old && is_removed(*kind, name)
         };
         let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
         for ((kind, _), history) in dropped {
-            let mark = self.endorsed.entry((kind, REMOVED_SUBJECTS_KEY.to_owned())).or_default();
-            mark.forgotten = mark.forgotten.max(history.newest_number());
+            // One entry with a reserved name covers all the removed names of this kind.
+            let all_removed = self.endorsed.entry((kind, REMOVED_SUBJECTS_KEY.to_owned())).or_default();
+            all_removed.forgotten = all_removed.forgotten.max(history.newest_number());
         }
     }
 

@@ -54,10 +54,11 @@ impl Cycle {
 
     /// Returns the snapshot split into the chunks that checkpoints refer to.
     pub fn snapshot_in_chunks(&self) -> Result<StateSnapshot, SnapshotTooLarge> {
-        let end = self.end_chunk_bytes();
+        // An epoch's final state names the next root, in a first chunk of its own. Other states have none.
+        let next_root_chunk = self.end_chunk_bytes();
         let mut writer = ChunkWriter::default();
-        if !end.is_empty() {
-            writer.chunks.push(end.into());
+        if !next_root_chunk.is_empty() {
+            writer.chunks.push(next_root_chunk.into());
         }
         borsh::to_writer(&mut writer, &(&self.state, &self.analyzer))
             .expect("writing to memory does not fail");
@@ -94,12 +95,14 @@ impl Cycle {
         self.install_reusing(snapshot, &|_| None)
     }
 
-    /// Installs a snapshot like [`Self::install`], and reuses plans that are already verified.
+    /// Replaces the replicated state and the analyzer with those in `snapshot`. The signatures of the plans
+    /// in `verified` are not checked again. The cycle is unchanged if this fails.
     pub fn install_reusing(
         &mut self,
         snapshot: &[u8],
         verified: VerifiedPlans<'_>,
     ) -> Result<(), RestoreError> {
+        // A snapshot holds the next root if it is an epoch's final state, then the state, then the analyzer.
         let mut rest = snapshot;
         let next = take_next_root(&mut rest)?;
         let end_chunk = &snapshot[..snapshot.len() - rest.len()];

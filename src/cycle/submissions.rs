@@ -64,16 +64,17 @@ impl Cycle {
     ) {
         let replicas = self.committee.size().replicas() as u64;
         let index = u64::from(self.me.as_u16());
-        // The replica that submits first rotates with the cycle number.
-        let turn = (index + replicas - subject.number % replicas) % replicas;
-        // Regardless of the number of plans, the extra delay for the last turn is at most half of the time
-        // allowed for logging them.
-        let max_extra_delay =
-            Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
-        let extra_delay = SUBMISSION_DELAY_PER_PLAN
-            .times(self.newest_plans.len().saturating_sub(1) as u64)
-            .min(max_extra_delay);
-        let wait = BASE_SUBMISSION_DELAY.plus(extra_delay).times(turn);
+        // The replica that submits first rotates with the cycle number. The others follow in index order.
+        let first_submitter = subject.number % replicas;
+        let replicas_ahead = (index + replicas - first_submitter) % replicas;
+        // Each turn is longer if there are many plans. Together, those extra delays take at most half of the
+        // time that is allowed for logging a plan.
+        let logging_limit = self.state.genesis().parameters.activation_limit;
+        let max_extra_delay = Millis::new(logging_limit.as_millis() / (2 * replicas));
+        let other_plans = self.newest_plans.len().saturating_sub(1) as u64;
+        let extra_delay = SUBMISSION_DELAY_PER_PLAN.times(other_plans).min(max_extra_delay);
+        let turn_length = BASE_SUBMISSION_DELAY.plus(extra_delay);
+        let wait = turn_length.times(replicas_ahead);
         let Plan { target, seq, issued_at, .. } = certified.document();
         let submission = PlanSubmission {
             target: target.clone(),
@@ -105,6 +106,7 @@ impl Cycle {
         // it is may be just as busy as this one, and duplicate submissions would slow every replica down.
         let (last_cycle, last_certified_at) = self.last_certified;
         let now = self.clock;
+        // While a large cycle's certificates keep arriving, they wait so that they can share a block.
         let is_collecting_batch = self.newest_plans.len() > MAX_UNBATCHED_PLANS
             && now.since(last_certified_at) < BATCH_QUIET_PERIOD;
         for submission in self.submissions.values_mut() {
@@ -112,6 +114,7 @@ impl Cycle {
                 if submission.seq == last_cycle { last_certified_at } else { submission.certified_at };
             let is_own_turn = wait_start.plus(submission.wait) <= now;
             let waits_for_batch = is_collecting_batch && now.since(submission.certified_at) < MAX_BATCH_DELAY;
+            // Taking the envelope ensures that a plan is submitted only once.
             if is_own_turn
                 && !waits_for_batch
                 && let Some(envelope) = submission.envelope.take()

@@ -79,21 +79,27 @@ impl TelemetryProblemTracker {
 
     /// Updates for how many windows in a row each policy has been unable to evaluate its condition.
     fn record_undecided_policies(&mut self, closed: &MergedWindow, genesis: &Genesis) {
-        let undecided = genesis.declarations().filter_map(|(declared, mut indices)| {
+        let mut undecided = BTreeMap::new();
+        // `indices` are those of a template's instances, or the one of an ordinary policy.
+        for (declared, mut indices) in genesis.declarations() {
+            let previous = self.undecided.get(&declared.name).copied();
             // A conservation check gets no new data between exports, so such a window neither ends nor
             // prolongs its problem.
             let is_between_exports = matches!(declared.condition, Condition::Conservation { .. })
                 && matches!(closed.readings.get(indices.start), Some(IndicatorReading::Held { .. }));
             if is_between_exports {
-                let unchanged = *self.undecided.get(&declared.name)?;
-                return Some((declared.name.clone(), unchanged));
+                if let Some(unchanged) = previous {
+                    undecided.insert(declared.name.clone(), unchanged);
+                }
+                continue;
             }
-            let reason = indices
-                .find_map(|index| undecided_reason(&genesis.policies[index], *closed.readings.get(index)?))?;
-            let earlier_windows = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);
-            Some((declared.name.clone(), (earlier_windows.saturating_add(1), reason)))
-        });
-        self.undecided = undecided.collect();
+            let reason_at =
+                |index: usize| undecided_reason(&genesis.policies[index], *closed.readings.get(index)?);
+            let Some(reason) = indices.find_map(reason_at) else { continue };
+            let earlier_windows = previous.map_or(0, |(windows, _)| windows);
+            undecided.insert(declared.name.clone(), (earlier_windows.saturating_add(1), reason));
+        }
+        self.undecided = undecided;
     }
 
     /// Returns the readings of the newest closed window.
@@ -133,35 +139,31 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
     let Some(value) = reading.value() else {
         return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };
+    // Lost samples can leave a range without an upper end.
+    let is_sum_over_period = policy.over.is_some();
+    let is_quantile = policy.indicator.statistic.quantile().is_some();
+    let is_only_lower_bound = value.is_unbounded() && !value.is_unbounded_below() && !is_quantile;
     let is_too_wide = match &policy.condition {
-        // A sum stays a lower bound for its whole period, and is conclusive while that bound is high enough.
+        // Even the lowest possible sum is above the threshold (`enter`), so the symptom is ruled out.
         Condition::Threshold { side: ThresholdSide::Below, enter, .. }
-            if policy.over.is_some() && value.low > *enter =>
+            if is_sum_over_period && value.low > *enter =>
         {
             false
         }
         // A lower bound can never prove that the value is below a threshold.
-        Condition::Threshold { side: ThresholdSide::Below, .. }
-            if value.is_unbounded()
-                && !value.is_unbounded_below()
-                && policy.indicator.statistic.quantile().is_none() =>
-        {
-            true
-        }
-        // After one loss, a count over a period is only a lower bound for that whole period, but it still
-        // includes all new events.
-        Condition::Threshold { .. } => {
-            (policy.over.is_none() || !value.is_unbounded()) && straddles_threshold(policy, value)
-        }
+        Condition::Threshold { side: ThresholdSide::Below, .. } if is_only_lower_bound => true,
+        // After one loss, a sum is only a lower bound for its whole period, but it still includes all new
+        // events.
+        Condition::Threshold { .. } if is_sum_over_period && value.is_unbounded() => false,
+        Condition::Threshold { .. } | Condition::Failing(_) => straddles_threshold(policy, value),
         Condition::Capacity(_)
         | Condition::Goal(_)
         | Condition::Brake { .. }
         | Condition::Detection { .. }
         | Condition::Expression { .. } => {
             // A quantile in a histogram's outermost bucket is unbounded even if no samples were lost.
-            value.is_unbounded() && policy.indicator.statistic.quantile().is_none()
+            value.is_unbounded() && !is_quantile
         }
-        Condition::Failing(_) => straddles_threshold(policy, value),
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
     is_too_wide.then_some(UndecidedReason::Range(value))
@@ -173,12 +175,15 @@ pub fn straddles_threshold(policy: &Policy, value: Interval) -> bool {
     if let Condition::Failing(failing) = &policy.condition {
         return value.low < failing.threshold() && failing.threshold() <= value.high;
     }
-    let Condition::Threshold { side, enter, .. } = policy.condition else { return false };
+    let Condition::Threshold { side, enter: threshold, .. } = policy.condition else { return false };
+    if policy.indicator.statistic.quantile().is_some() {
+        // The range is a histogram bucket, and one that ends at the threshold lies on one side of it.
+        return value.low < threshold && threshold < value.high;
+    }
+    // A value that equals the threshold meets it.
     match side {
-        // A histogram bucket that ends at the threshold lies on one side of it.
-        _ if policy.indicator.statistic.quantile().is_some() => value.low < enter && enter < value.high,
-        ThresholdSide::Above => value.low < enter && enter <= value.high,
-        ThresholdSide::Below => value.low <= enter && enter < value.high,
+        ThresholdSide::Above => value.low < threshold && threshold <= value.high,
+        ThresholdSide::Below => value.low <= threshold && threshold < value.high,
     }
 }
 

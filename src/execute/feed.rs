@@ -134,6 +134,7 @@ impl Feed {
     /// Adds a cycle's evidence bundle, under the digest by which its plans refer to it.
     pub fn insert_bundle(&mut self, bundle: Arc<[u8]>) {
         let digest = Digest::of(&bundle);
+        // The bundles' size is taken out of the total here, and added back once the list has changed.
         self.bytes -= self.bundle_bytes();
         self.bundles.retain(|(kept, _)| *kept != digest);
         self.bundles.push_back((digest, bundle));
@@ -180,6 +181,7 @@ impl Feed {
     /// Applies `edit` to a target's plans, and updates the feed's memory usage and eviction order to match.
     fn edit_plans(&mut self, target: &TargetId, edit: impl FnOnce(&mut TargetPlans)) {
         let Some(plans) = self.plans.get_mut(target) else { return };
+        // `evictable` orders the targets by the cycle of their next plan to evict, which the edit may change.
         if let Some(cycle) = plans.eviction_cycle() {
             self.evictable.remove(&(cycle, target.clone()));
         }
@@ -198,6 +200,7 @@ impl Feed {
             if let Some((_, target)) = self.evictable.pop_first() {
                 self.edit_plans(&target, TargetPlans::evict);
             } else if self.bundles.len() > 1 {
+                // The newest bundle always stays.
                 self.bytes -= self.bundles.pop_front().map_or(0, |(_, oldest)| oldest.len());
             } else {
                 break;

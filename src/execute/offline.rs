@@ -60,7 +60,9 @@ pub fn verify_documents(
     verify_by(&Roots::new(VerifiedRoot::verify_pinned(root)?), plan, head)
 }
 
-/// Works like [`verify_documents`], for documents from the epoch of any of these roots.
+/// Verifies that a committee of one of `roots` certified the plan, and that the plan's times and limits are
+/// consistent. If a head is given, it must be certified too and name this plan. Both arguments are JSON
+/// envelopes.
 pub fn verify_by(
     roots: &Roots,
     plan: &[u8],

@@ -22,6 +22,11 @@ pub fn calendar_hold(genesis: &Genesis, policy: &Policy, now: UnixMillis) -> Opt
     Calendars::new(&genesis.governance, now).allowed_until(&target.id, &target.kind.limits(), schedule).err()
 }
 
+/// Returns the earlier of two times, where `None` means never.
+fn earlier_of(first: Option<UnixMillis>, second: Option<UnixMillis>) -> Option<UnixMillis> {
+    first.into_iter().chain(second).min()
+}
+
 /// The calendars at the time of one cycle.
 pub(crate) struct Calendars<'a> {
     governance: &'a Governance,
@@ -48,7 +53,9 @@ impl<'a> Calendars<'a> {
         Ok(())
     }
 
-    /// Checks that the calendars allow a plan for the target now. Returns when that ends, if it does soon.
+    /// Checks that no freeze covers the target now, and that the policy's `schedule`, if any, allows it to
+    /// act. Returns the earliest time at which one of those calendars changes, or `None` if none does within
+    /// [`HORIZON`].
     fn allowed_until(
         &self,
         target: &TargetId,
@@ -64,7 +71,7 @@ impl<'a> Calendars<'a> {
                 if is_active {
                     return Err(HoldReason::Frozen { calendar: name.clone(), until });
                 }
-                earliest_change = earliest_change.into_iter().chain(until).min();
+                earliest_change = earlier_of(earliest_change, until);
             }
         }
         // `is_during` is whether the policy may act during its calendar, or only outside it.
@@ -77,7 +84,7 @@ impl<'a> Calendars<'a> {
                     until,
                 });
             }
-            earliest_change = earliest_change.into_iter().chain(until).min();
+            earliest_change = earlier_of(earliest_change, until);
         }
         Ok(earliest_change)
     }

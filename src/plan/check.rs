@@ -132,8 +132,8 @@ pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Resu
     check_with_context(plan, &CheckContext::from_snapshot(snapshot, findings))
 }
 
-/// Checks a plan like [`check`], at a cost that does not depend on the number of targets, policies and
-/// findings.
+/// Checks a plan against every safety invariant (I1 and so on, listed in this module's documentation). The
+/// indexes in `context` make the cost independent of the number of targets, policies and findings.
 ///
 /// # Errors
 /// Returns all invariants that the plan violates, in order.

@@ -97,11 +97,16 @@ fn check_hourly_limit(
     logged: impl Iterator<Item = UnixMillis>,
     most: u32,
 ) -> Result<(), Option<UnixMillis>> {
+    // A plan counts until it is an hour old.
     let mut expiry_times: Vec<UnixMillis> = logged.map(|at| at.plus(HOUR)).filter(|end| now < *end).collect();
     expiry_times.sort_unstable();
-    match expiry_times.len().checked_sub(usize::try_from(most).unwrap_or(usize::MAX)) {
-        None => Ok(()),
-        // `surplus + 1` plans must age out of the hour before another one fits.
-        Some(surplus) => Err(expiry_times.get(surplus).copied()),
+    let limit = usize::try_from(most).unwrap_or(usize::MAX);
+    if expiry_times.len() < limit {
+        return Ok(());
     }
+    if limit == 0 {
+        return Err(None);
+    }
+    // Another plan fits once the oldest of the newest `limit` plans has expired.
+    Err(Some(expiry_times[expiry_times.len() - limit]))
 }

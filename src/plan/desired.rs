@@ -39,7 +39,8 @@ pub(crate) struct ChangeContext<'a> {
 }
 
 impl<'a> ChangeContext<'a> {
-    /// Collects the inputs of a policy's change, and selects the bounds and the floor that apply to it.
+    /// Collects the inputs of a policy's change. These include the bounds that calendars and people have set
+    /// on the target's size, and the floor, which is the size that the target's load needs.
     pub(crate) fn new(
         snapshot: &'a Snapshot<'_>,
         policy: &'a Policy,
@@ -107,9 +108,10 @@ pub(crate) fn desired_state(
         (TargetKind::Tasks { within, .. }, DesiredState::Retried { until, .. }, ActionKind::Retry) => {
             // Each failure is retried once, so the period starts after the one that the previous plan
             // covered.
+            let oldest_retryable = now.minus(*within);
             reject_noop_change(
                 present,
-                DesiredState::Retried { after: until.max(now.minus(*within)), until: now },
+                DesiredState::Retried { after: until.max(oldest_retryable), until: now },
             )
         }
         (
@@ -131,7 +133,9 @@ pub(crate) fn desired_state(
     }
 }
 
-/// Returns the state that the policy's fallback leads to (PLAN-23).
+/// Returns the state to which the policy's fallback, its change for when it has no data, would take the
+/// target, and the limit that reduced the change, if any (PLAN-23). Fails if the fallback reached its goal
+/// within the last hour.
 pub(crate) fn fallback_state(
     action: &PolicyAction,
     kind: &TargetKind,
@@ -198,8 +202,8 @@ fn requested_amount(change: ActionKind, amount: u32, observed: Option<Interval>)
     match change {
         ActionKind::AddSlots(more) => present + i64::from(more),
         ActionKind::SetSlots(amount) => i64::from(amount),
-        // PLAN-11: scale up to the interval's lower end or down to its upper end. Inside the interval,
-        // nothing changes.
+        // PLAN-11: for `Scale`, the finding's observed value is the range of sizes that the load needs. Scale
+        // up to its lower end or down to its upper end. Inside the range, nothing changes.
         ActionKind::Scale => observed.map_or(present, |asked| {
             let to_slots = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
             let low = to_slots(asked.low);
@@ -249,8 +253,8 @@ impl ChangeDirection {
     }
 }
 
-/// Moves a target's slot count or number as far towards the requested value as the target's and the policy's
-/// limits allow.
+/// Moves a target's slot count or number, now `amount`, as far towards the requested value as the target's
+/// and the policy's limits allow. Returns the new amount, and the limit that reduced the change, if any.
 fn step_toward_requested(
     action: &PolicyAction,
     amount: u32,
@@ -265,12 +269,14 @@ fn step_toward_requested(
     let current = i64::from(amount);
     let requested = requested_amount(action.change, amount, context.finding.observed);
     let wanted = apply_capacity_floor(requested, amount, context.floor)?;
-    // PLAN-46, PLAN-47: the amount may not leave the bounds of calendars and people, or move further from them.
-    let min = min.max(context.bounds.min.min(amount));
-    let max = max.min(context.bounds.max.max(amount));
-    // The target is already at or past the bound. A `min` of zero means that there is none.
-    let is_blocked_by_min = wanted < current && context.bounds.min >= amount.max(1);
-    let is_blocked_by_max = wanted > current && context.bounds.max <= amount;
+    // PLAN-46, PLAN-47: calendars and people can narrow the target's bounds. The amount may not leave those
+    // narrower bounds, or move further from them if it is already outside.
+    let narrowed = &context.bounds;
+    let min = min.max(narrowed.min.min(amount));
+    let max = max.min(narrowed.max.max(amount));
+    let has_narrowed_min = narrowed.min > 0;
+    let is_blocked_by_min = wanted < current && has_narrowed_min && amount <= narrowed.min;
+    let is_blocked_by_max = wanted > current && amount >= narrowed.max;
     if is_blocked_by_min || is_blocked_by_max {
         return Err(HoldReason::Noop);
     }
@@ -322,7 +328,9 @@ fn apply_capacity_floor(
 ) -> Result<i64, HoldReason> {
     let Some(floor) = floor else { return Ok(requested) };
     let wanted = requested.max(i64::from(floor.slots.min(amount)));
-    if requested < wanted && wanted == i64::from(amount) {
+    let was_raised = wanted > requested;
+    let changes_nothing = wanted == i64::from(amount);
+    if was_raised && changes_nothing {
         return Err(HoldReason::NeededByLoad { by: floor.policy.clone() });
     }
     Ok(wanted)
@@ -354,7 +362,8 @@ fn remaining_hourly_slots(
     }
 }
 
-/// Checks that the policy may move its target in this direction now (PLAN-13 and PLAN-20).
+/// Checks that the policy is allowed to move its target in this direction, and that its delay after the last
+/// move in the opposite direction has passed (PLAN-13 and PLAN-20).
 fn check_direction(
     direction: ChangeDirection,
     limits: &DirectionLimits,

@@ -65,8 +65,11 @@ pub fn plan_from_partial_snapshot<'a>(
     plan_with_filter(snapshot, complete, findings, &mut |_, _| true)
 }
 
-/// Like [`plan_from_partial_snapshot`], but a plan that `keep` rejects claims no target and uses no limit. Its policy
-/// is reported as having only a finding. The bundle replays to the result only if nothing was rejected.
+/// Derives one cycle's plans, advice, report and evidence bundle from `findings`. `snapshot` may lack
+/// uninvolved targets, and `complete` returns the full one on demand.
+///
+/// A plan that `keep` rejects claims no target and uses no limit, and its policy is reported as having only a
+/// finding. The bundle replays to the result only if nothing was rejected.
 #[doc(hidden)]
 #[must_use]
 pub fn plan_with_filter<'a>(
@@ -87,7 +90,8 @@ pub fn plan_with_filter<'a>(
             })
     };
     let findings: Vec<Finding> = findings.iter().filter(is_relevant).cloned().collect();
-    // The closure shortens the lifetime to that of the findings.
+    // The planner borrows the local `findings` and the complete snapshot for one lifetime. This wrapper
+    // shortens that of the snapshot to match.
     let complete = || -> &Snapshot<'_> { complete() };
 
     let mut cycle = CyclePlanner::new(snapshot, &complete, &findings);

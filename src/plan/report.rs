@@ -545,9 +545,10 @@ impl fmt::Display for HoldReason {
                     Utc(*since),
                     format_truncated_names(targets)
                 )?;
-                targets.iter().take(1).try_for_each(|target| {
-                    write!(f, "; `quorate resume --target {target}` lets it act again")
-                })
+                match targets.first() {
+                    Some(target) => write!(f, "; `quorate resume --target {target}` lets it act again"),
+                    None => Ok(()),
+                }
             }
             Self::Contested { times } => write!(
                 f,

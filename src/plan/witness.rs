@@ -60,13 +60,13 @@ pub fn check_witness_independence(
     let witnesses = action.witnesses.iter().filter_map(|name| genesis.policy(name));
     let mut last_error = WitnessError::NoWitness;
     for witness in witnesses {
-        last_error = match source_owners(witness, genesis) {
-            Ok(witness_owners) => match witness_owners.intersection(&policy_owners).next() {
-                Some(&shared) => WitnessError::SameOwner { owner: shared.to_owned() },
-                None => return Ok(()),
-            },
-            Err(error) => error,
-        };
+        match source_owners(witness, genesis) {
+            Ok(witness_owners) => {
+                let Some(&shared) = witness_owners.intersection(&policy_owners).next() else { return Ok(()) };
+                last_error = WitnessError::SameOwner { owner: shared.to_owned() };
+            }
+            Err(error) => last_error = error,
+        }
     }
     Err(last_error)
 }

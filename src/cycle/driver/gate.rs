@@ -65,14 +65,19 @@ impl SafetyGate {
     /// Recomputes from the latest measurements whether the database lags, the clock is wrong, or signing is
     /// unsafe.
     pub(crate) fn update_polled_blockers(&mut self, polled: &PolledConditions, clock_tolerance: Millis) {
-        let lag = polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
-        self.blockers.holds_plans = lag > self.store_lag_max;
+        let database_lag_blocks =
+            polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
+        self.blockers.holds_plans = database_lag_blocks > self.store_lag_max;
+
+        // The clock is wrong if it differs too much from the peers', or has recently jumped forward.
         self.blockers.clock_off_ms =
             excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance)
                 .or(polled.clock_step_ms);
+        // Once a quorum of clocks has been known, this stays true even if peers disconnect.
         let known_clocks = polled.peer_clocks_ahead_ms.len() + 1; // Including this replica's.
         let had_compared_clocks = self.has_compared_clocks == Some(true);
         self.has_compared_clocks = Some(had_compared_clocks || known_clocks >= self.quorum);
+        // In both cases, a new signature might contradict one that this process has no record of.
         self.blockers.is_silent = polled.is_journal_refused || polled.is_key_in_use;
     }
 
@@ -130,18 +135,21 @@ impl SafetyGate {
     }
 }
 
-/// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the
-/// tolerance. Returns `None` while fewer than a quorum of clocks are known.
+/// Returns by how many milliseconds this clock is ahead of the median of all known clocks, its own included,
+/// or behind if negative. Returns `None` if that is within the tolerance, or while fewer than a quorum of
+/// clocks are known.
 fn excessive_clock_offset(peers_ahead_ms: &[i64], quorum: usize, tolerance: Millis) -> Option<i64> {
+    let mut clocks_ahead_ms = peers_ahead_ms.to_vec();
     // This replica's own clock is ahead of itself by zero.
-    let mut ahead = [peers_ahead_ms, &[0]].concat();
+    clocks_ahead_ms.push(0);
     // A single clock has nothing to be compared with.
-    if ahead.len() < quorum || ahead.len() < 2 {
+    if clocks_ahead_ms.len() < quorum || peers_ahead_ms.is_empty() {
         return None;
     }
-    ahead.sort_unstable();
-    let median = ahead[(ahead.len() - 1) / 2];
-    (median.unsigned_abs() > tolerance.as_millis()).then_some(-median)
+    clocks_ahead_ms.sort_unstable();
+    let median_ahead_ms = clocks_ahead_ms[(clocks_ahead_ms.len() - 1) / 2];
+    let own_ahead_ms = -median_ahead_ms;
+    (median_ahead_ms.unsigned_abs() > tolerance.as_millis()).then_some(own_ahead_ms)
 }
 
 #[cfg(test)]

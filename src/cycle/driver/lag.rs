@@ -29,18 +29,20 @@ pub(crate) struct FoldLag {
 }
 
 impl FoldLag {
-    /// Returns the current lag, which is zero once every committed block is folded.
+    /// Returns how long committed blocks currently wait until they are folded (applied), or zero if none is
+    /// waiting. One block is timed at a time, from when it is seen to be committed.
     pub(crate) fn measure(&mut self, now: UnixMillis) -> Millis {
+        // A replica that started from a checkpoint may have had no block to fold yet.
         let folded = self.folded.unwrap_or(self.committed);
         if folded >= self.committed {
             self.timed = None;
             self.previous_wait = Millis::ZERO;
             return Millis::ZERO;
         }
-        let (height, since) = *self.timed.get_or_insert((self.committed, now));
-        let wait = now.since(since);
+        let (timed_height, timed_since) = *self.timed.get_or_insert((self.committed, now));
+        let wait = now.since(timed_since);
         // The timed block is folded, so start timing the newest one.
-        if folded >= height {
+        if folded >= timed_height {
             self.timed = Some((self.committed, now));
             self.previous_wait = wait;
         }

@@ -84,7 +84,8 @@ impl<'a> VetoCheck<'a> {
         }
     }
 
-    /// Returns the first veto that applies.
+    /// Returns the first reason not to sign a change that the planner allows, or `None` if there is none. The
+    /// checks that depend on the change's author come first, and then the limits that all authors share.
     pub(super) fn veto(&self, change: Change<'_>) -> Option<Veto> {
         let index = self.genesis.target_index(change.target)?;
         // A rollback returns early, because no shared limit may delay it.
@@ -153,6 +154,7 @@ impl<'a> VetoCheck<'a> {
             return None;
         }
         let view = self.state.target_view(index)?;
+        // The time of the last manual change, if any. In `max` below, any time is later than `None`.
         let by_hand = view.restraints.changed_by_hand;
         // A person who resumed the target despite this symptom must not be overruled for the same symptom.
         if change.to == PAUSED
@@ -165,6 +167,7 @@ impl<'a> VetoCheck<'a> {
         // later.
         let by_plan =
             last_applied_plan(self.state.target(index)?).map(|logged| logged.max(view.observed_at()));
+        // Take the later of the two changes. Without either, no sample can be stale.
         let changed_at = by_hand.max(by_plan)?;
         let sampled_until = self.state.last_sampled(self.genesis.policy_index(&policy.name)?)?;
         // The sample may be from any time in its window.
@@ -172,7 +175,8 @@ impl<'a> VetoCheck<'a> {
         (sampled_from < changed_at).then_some(Veto::StaleSample { changed_at })
     }
 
-    /// Returns the veto for a goal that would grow its pool only because its `completions` counter has stopped.
+    /// Returns the veto for a scaling policy (a goal) that would grow its pool only because its `completions`
+    /// counter, which counts finished jobs, has stopped.
     fn missing_completions(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
         // A pool without workers has nothing that could export the counter.
         let from = change.from.numeric_value()?;
@@ -185,14 +189,16 @@ impl<'a> VetoCheck<'a> {
         let position = JobSeries::Completions.position_in(&policy.job_series())?;
         let readings = self.genesis.readings_for_policy(index, &self.snapshot.readings);
         // A goal whose counter has never had a sample works by its gauges, like one that names no counter.
-        let IndicatorReading::NoSamples { since: Some(ended), .. } = *readings.get(position)? else {
+        let IndicatorReading::NoSamples { since: Some(counter_stopped_at), .. } = *readings.get(position)?
+        else {
             return None;
         };
         let learned = self.cycle.learned_scaling(index)?;
         // Many engines export a counter only while it rises, so the silence of an idle pool says nothing.
-        let was_busy = self.cycle.analyzer.waiting_since(index).is_some_and(|since| since < ended);
+        let was_busy =
+            self.cycle.analyzer.waiting_since(index).is_some_and(|since| since < counter_stopped_at);
         // In both cases the goal asks for a slot for each job, although the jobs may be finishing unseen.
-        let assumes_stall = learned.is_stalled || learned.lacks_completions && was_busy;
+        let assumes_stall = learned.is_stalled || (learned.lacks_completions && was_busy);
         assumes_stall.then_some(Veto::MissingCompletions)
     }
 
@@ -201,7 +207,8 @@ impl<'a> VetoCheck<'a> {
         if change.to != RUNNING {
             return None;
         }
-        // A calendar must not end a pause for which a person was paged.
+        // A calendar must not end another policy's pause for which a person was paged, either by that policy
+        // or, if it is a remedy, by the watcher whose gauges it reads.
         if policy.calendar_condition().is_some()
             && let Some(pauser) = self.pausing_policy(change.target, index)
             && pauser.calendar_condition().is_none()
@@ -229,8 +236,8 @@ impl<'a> VetoCheck<'a> {
     }
 }
 
-/// Returns the veto that would delay the end of a proposal's hold now. It applies if that end would resume a
-/// target that a calendar's policy currently wants paused.
+/// Returns the veto that would now delay the rollback of a proposal's temporary change (its hold). It applies
+/// if the rollback would resume a target that a calendar's policy currently wants paused.
 #[must_use]
 pub fn veto_of_rollback(state: &ReplicatedState, proposal: &Proposal) -> Option<Veto> {
     if proposal.change.from != RUNNING || !proposal.holds_target() {
@@ -244,12 +251,15 @@ pub fn veto_of_rollback(state: &ReplicatedState, proposal: &Proposal) -> Option<
             calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
         })
     };
-    let pauser = policies_for(genesis, &proposal.change.target).find(|policy| {
-        policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
-            && is_due(policy)
-            && acting_target(policy, genesis).is_some()
-            && calendar_hold(genesis, policy, now).is_none()
-    })?;
+    let pauses_now = |policy: &Policy| {
+        let is_pause = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
+        if !is_pause || !is_due(policy) {
+            return false;
+        }
+        let is_in_shadow_mode = acting_target(policy, genesis).is_none();
+        !is_in_shadow_mode && calendar_hold(genesis, policy, now).is_none()
+    };
+    let pauser = policies_for(genesis, &proposal.change.target).find(|policy| pauses_now(policy))?;
     Some(Veto::ScheduledPause { policy: pauser.name.clone() })
 }
 

@@ -82,25 +82,35 @@ impl<'a> SharedLimits<'a> {
         Some(Veto::PauseCap { template: template.policy.name.clone(), most: limit.most })
     }
 
-    /// Returns the veto for a pause that a cap would still prevent, had people resumed nothing since its symptom began.
-    /// They resume targets once the common cause is fixed, and this target may just not have run since.
+    /// Returns the veto for a pause that fits a template's cap only because people have resumed other targets
+    /// after `since`, when its symptom began. People resume targets once a common cause is fixed, so this
+    /// target may be healthy and just not have run again.
     pub(super) fn veto_after_resumes(
         &self,
         change: Change<'_>,
         target: usize,
         since: UnixMillis,
     ) -> Option<Veto> {
-        let was_full = |(template, limit): &&(&Template, Limit)| {
-            let ended_pauses = || limit.ended.iter().filter(|pause| pause.end >= since);
-            let Some(first_resume) = ended_pauses().map(|pause| pause.end).min() else { return false };
-            let paused_at_first_resume = ended_pauses().filter(|pause| pause.start <= first_resume).count();
-            let applies = limit.group.contains(&target) && self.binds(template, change.source);
-            applies && limit.counted.len() + paused_at_first_resume >= limit.most
-        };
-        let (template, _) = self.pauses.iter().find(was_full)?;
-        is_capped_pause(change).then(|| Veto::ResumedAtCap { template: template.policy.name.clone() })
+        if !is_capped_pause(change) {
+            return None;
+        }
+        for (template, limit) in &self.pauses {
+            if !limit.group.contains(&target) {
+                continue;
+            }
+            let resumed_since = || limit.ended.iter().filter(|pause| pause.end >= since);
+            let Some(first_resume) = resumed_since().map(|pause| pause.end).min() else { continue };
+            // Count the targets that were paused together just before the first resume.
+            let resumed = resumed_since().filter(|pause| pause.start <= first_resume).count();
+            let still_paused = limit.counted.len();
+            if still_paused + resumed >= limit.most && self.binds(template, change.source) {
+                return Some(Veto::ResumedAtCap { template: template.policy.name.clone() });
+            }
+        }
+        None
     }
 
+    /// Counts an accepted change of the target at index `target` towards every limit that covers it.
     pub(super) fn count(&mut self, change: Change<'_>, target: usize) {
         for limit in self.changing.values_mut() {
             limit.count(target);
@@ -121,7 +131,7 @@ impl<'a> SharedLimits<'a> {
         };
         match self.genesis.template_for_policy(policy).filter(|own| own.policy.acts_on_each_target()) {
             // An instance obeys only its own template's cap. Another template's default would override an
-            // explicit `max_paused`.
+            // explicit `max_paused`. A template is identified by `places`, the indexes of its instances.
             Some(own) => own.places == template.places,
             // Any other policy obeys the caps of all templates that act.
             None => {
@@ -194,7 +204,8 @@ fn pause_caps(
     limits.into_iter()
 }
 
-/// Returns the period of a running target's last capped pause, if a person has recently ended it.
+/// Returns when the last pause of the running target at `index` began and ended, if a person has recently
+/// ended it. A pause that was ended by hand counts only if a cap on pauses applies to its policy.
 fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<UnixMillis>> {
     let id = &state.genesis().targets[index].id;
     let target = state.target(index)?;

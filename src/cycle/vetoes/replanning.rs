@@ -68,7 +68,9 @@ pub(crate) fn plan_with_vetoes<'a>(
     planned
 }
 
-/// Gives the plans of `filtered` evidence that replays to them. `unvetoed` is the result of the rules alone.
+/// Returns the plans to sign after some were vetoed, with evidence bundles that replay to them. A replay
+/// applies no vetoes, so the original bundle yields `unvetoed`. Of the plans in `filtered`, which were
+/// derived with the vetoes, it therefore covers only those that are in both.
 fn attach_evidence(
     filtered: PlanningResult,
     unvetoed: PlanningResult,
@@ -79,8 +81,8 @@ fn attach_evidence(
     let unvetoed_by_target: BTreeMap<&TargetId, &Plan> =
         unvetoed.plans.iter().map(|plan| (&plan.target, plan)).collect();
     // Replicas of a release without these vetoes sign the same bytes, so an upgrade delays none of these plans.
-    let (mut plans, freed): (Vec<_>, Vec<_>) =
-        filtered.plans.into_iter().partition(|plan| unvetoed_by_target.get(&plan.target) == Some(&plan));
+    let is_unaffected = |plan: &Plan| unvetoed_by_target.get(&plan.target) == Some(&plan);
+    let (mut plans, freed): (Vec<_>, Vec<_>) = filtered.plans.into_iter().partition(is_unaffected);
     let mut bundles = Vec::new();
     // Keep the original bundle only if a document refers to it.
     if !plans.is_empty() || !unvetoed.advice.is_empty() {
@@ -96,12 +98,14 @@ fn attach_evidence(
         }
         plans.extend(replanned.plans);
     }
+    // Peers without the vetoes may still endorse the plans that this replica leaves unsigned.
     let signed: BTreeSet<&TargetId> = plans.iter().map(|plan| &plan.target).collect();
     let unsigned = unvetoed.plans.into_iter().filter(|plan| !signed.contains(&plan.target)).collect();
     Planned { plans, unsigned, advice: unvetoed.advice, report: filtered.report, bundles, vetoes }
 }
 
-/// Plans from inputs that are changed so that the vetoed authors have nothing to do.
+/// Runs the planner again on inputs from which the vetoed proposals are removed, and in which the findings of
+/// the vetoed policies lead to no plan.
 fn plan_without(
     vetoes: &[VetoedChange],
     mut snapshot: Snapshot<'_>,
@@ -109,8 +113,9 @@ fn plan_without(
 ) -> PlanningResult {
     let authors: BTreeSet<&str> = vetoes.iter().map(|vetoed| vetoed.author.as_str()).collect();
     snapshot.restraints.proposals.due.retain(|proposal| !authors.contains(proposal.label().as_str()));
-    // A finding may be another policy's witness. So it stays if the rules can mark it as answered, which holds back
-    // every plan except a fallback (PLAN-35).
+    // Another policy may need the finding as its witness. So if the rules allow it, the finding stays and its
+    // policy is marked as having responded already (answered, PLAN-35). That mark does not hold back a
+    // fallback, so a finding of missing data (`Blind`) is always removed.
     let can_mark_answered = snapshot.genesis.rules.observes_targets();
     findings.retain(|finding| {
         let Some(policy) = finding.policy.as_ref().filter(|policy| authors.contains(policy.as_str())) else {

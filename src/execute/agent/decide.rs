@@ -172,6 +172,16 @@ impl HeadFreshnessTracker {
         Self { newest: newest.map(|mark| (mark.epoch, mark.number)), advanced_at: monotonic, advances: 0 }
     }
 
+    /// Returns whether a head has arrived after the first one, which may already have been old.
+    const fn has_seen_new_head(&self) -> bool {
+        self.advances > 1
+    }
+
+    /// Returns how long ago the last newer head arrived, or the agent started if none has.
+    const fn time_since_last_head(&self, monotonic: Millis) -> Millis {
+        Millis::new(monotonic.as_millis().saturating_sub(self.advanced_at.as_millis()))
+    }
+
     /// Records an accepted head, and resets the staleness timer if the head is newer than all earlier ones.
     pub fn record_head(&mut self, head: &Certified<Head>, monotonic: Millis) {
         let rank = Some((head.document().epoch, head.document().number));
@@ -387,10 +397,12 @@ pub enum DocumentRefusal {
 /// the plan itself and its preconditions (AGENT-3 to AGENT-8).
 #[must_use]
 pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
+    // The quorum has signed conflicting documents, so nothing that it signs can be trusted.
     if state.equivocation().is_some() {
         return AgentStep::Wait(IdleReason::Stopped);
     }
     let progress = state.plan().map(|mark| &mark.progress);
+    // The outcome of the last change must be known before another one starts.
     if let Some(PlanProgress::Applying { .. }) = progress {
         return AgentStep::Wait(IdleReason::Unsettled);
     }
@@ -406,7 +418,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         // The interval between heads can exceed the clock tolerance, and a new plan always comes with a new
         // head.
         (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
-            if idle.has_nothing_to_apply() && now.freshness.advances > 1 =>
+            if idle.has_nothing_to_apply() && now.freshness.has_seen_new_head() =>
         {
             AgentStep::Wait(idle)
         }
@@ -439,15 +451,18 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs
         Some(Mode::Hold | Mode::Revoked) | None => return AgentStep::Wait(IdleReason::StaleOnHold),
     }
 
-    let waited = Millis::new(now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis()));
-    let max_head_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
     // A stored head that was already stale at startup does not justify a rollback, because the target may
-    // have been stopped while the agent was down.
-    if now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > max_head_age) {
+    // have been stopped while the agent was down. Without a head since startup, the wait equals the uptime.
+    let waited = now.freshness.time_since_last_head(now.monotonic);
+    let max_head_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
+    let was_stale_at_startup =
+        now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > max_head_age);
+    if was_stale_at_startup {
         return AgentStep::Wait(IdleReason::Stale);
     }
 
-    // AGENT-3: from rules 3 on, heads name a roster, and the agent undoes nothing that a person may have done.
+    // AGENT-3: from rules 3 on, the agent undoes nothing that a person may have done, such as a pause that it
+    // found in place. Only heads of those rules have a `roster` field.
     let respects_manual_changes = head.is_some_and(|head| head.roster.is_some());
     let was_found_paused = accepted.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
@@ -477,24 +492,24 @@ fn check_clock_and_root_expiry(
     now: &DecisionInputs<'_>,
 ) -> Option<IdleReason> {
     let wall = now.wall;
-    let ahead = wall.since(head.time);
     let behind = head.time.since(wall);
     if behind > trust.clock_tolerance {
-        Some(IdleReason::ClockOff { by: behind, ahead: false })
-    } else if ahead > trust.clock_tolerance {
-        let waited = now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis());
-        let arrived_late = ahead > trust.clock_tolerance.plus(Millis::new(waited));
-        // The first head may have been old when it arrived, so only a later one shows that the clock is wrong.
-        if now.freshness.advances > 1 && arrived_late {
-            Some(IdleReason::ClockOff { by: ahead, ahead: true })
-        } else {
-            Some(IdleReason::HeadOld { age: ahead })
-        }
-    } else if wall.max(head.time) > trust.roots.newest_root().root().not_after {
-        Some(IdleReason::RootExpired)
-    } else {
-        None
+        return Some(IdleReason::ClockOff { by: behind, ahead: false });
     }
+    let head_age = wall.since(head.time);
+    if head_age > trust.clock_tolerance {
+        // Either the head is old, or this clock is ahead. It is the clock if the head already looked old when
+        // it arrived, unless it was the first one, which may really have been old.
+        let waited = now.freshness.time_since_last_head(now.monotonic);
+        let looked_old_on_arrival = head_age > trust.clock_tolerance.plus(waited);
+        return Some(if looked_old_on_arrival && now.freshness.has_seen_new_head() {
+            IdleReason::ClockOff { by: head_age, ahead: true }
+        } else {
+            IdleReason::HeadOld { age: head_age }
+        });
+    }
+    let has_root_expired = wall.max(head.time) > trust.roots.newest_root().root().not_after;
+    has_root_expired.then_some(IdleReason::RootExpired)
 }
 
 /// Checks the sequence number and the mode in the head's entry for the target (AGENT-5 and AGENT-6). Returns
@@ -510,7 +525,8 @@ fn check_sequence_and_mode<'a>(
     };
     if let Some(accepted) = state.plan() {
         let accepted_seq = accepted.plan.document().seq;
-        // After a recovery, an older plan in the head is legitimate. Otherwise it is rejected below.
+        // A recovery of the cluster can discard plans, so the head may then name an older one. Otherwise
+        // that is rejected below.
         if entry.seq < accepted_seq && may_have_lost_plans(&trust.roots, accepted.plan.document().epoch) {
             return wait(IdleReason::PlanLost);
         }
@@ -636,14 +652,14 @@ pub(crate) fn check_time_order(plan: &Plan) -> Result<(), &'static str> {
 pub(crate) fn is_within_limits(plan: &Plan) -> bool {
     let from = plan.preconditions.state;
     let to = plan.desired;
-    let back = plan.rollback;
+    let rollback = plan.rollback;
     match &plan.limits {
         Limits::Slots { min, max, max_step } => {
             if let DesiredState::Slots { slots: from } = from
                 && let DesiredState::Slots { slots: to } = to
-                && let DesiredState::Slots { slots: back } = back
+                && let DesiredState::Slots { slots: rollback } = rollback
             {
-                is_step_within_limits(from, to, back, *min..=*max, *max_step)
+                is_step_within_limits(from, to, rollback, *min..=*max, *max_step)
             } else {
                 false
             }
@@ -651,22 +667,22 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
         Limits::Number { unit: _, min, max, max_step } => {
             if let DesiredState::Number { value: from } = from
                 && let DesiredState::Number { value: to } = to
-                && let DesiredState::Number { value: back } = back
+                && let DesiredState::Number { value: rollback } = rollback
             {
-                is_step_within_limits(from, to, back, *min..=*max, *max_step)
+                is_step_within_limits(from, to, rollback, *min..=*max, *max_step)
             } else {
                 false
             }
         }
-        Limits::Switch {} => [from, to, back]
+        Limits::Switch {} => [from, to, rollback]
             .iter()
             .all(|state| matches!(state, DesiredState::Paused {} | DesiredState::Running {})),
         Limits::Tasks { within, .. } => {
-            if let DesiredState::Retried { until: before, .. } = from
+            if let DesiredState::Retried { until: previous_until, .. } = from
                 && let DesiredState::Retried { after, until } = to
             {
                 // The period must not overlap the previous retry, so that no failure is retried twice.
-                before <= after && after < until && until.since(after) <= *within && back == from
+                previous_until <= after && after < until && until.since(after) <= *within && rollback == from
             } else {
                 false
             }
@@ -674,11 +690,14 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
         Limits::Choice { values } => {
             let declared =
                 |state| matches!(state, DesiredState::Chosen { choice } if values.contains(&choice));
-            matches!(from, DesiredState::Chosen { .. }) && declared(to) && (back == from || declared(back))
+            matches!(from, DesiredState::Chosen { .. })
+                && declared(to)
+                && (rollback == from || declared(rollback))
         }
         Limits::Notice {} => {
-            let is_known = matches!(from, DesiredState::Untold {} | DesiredState::Told { .. });
-            is_known && matches!(to, DesiredState::Told { .. }) && back == from
+            let starts_from_notice = matches!(from, DesiredState::Untold {} | DesiredState::Told { .. });
+            let sends_notification = matches!(to, DesiredState::Told { .. });
+            starts_from_notice && sends_notification && rollback == from
         }
     }
 }

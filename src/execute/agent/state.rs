@@ -397,8 +397,8 @@ impl AgentState {
         self.store_shared_head_if_newer(&Arc::new(HeadHighWaterMark::from_head(head)))
     }
 
-    /// Stores the newest accepted head like [`Self::store_head_if_newer`], but shares it with other targets
-    /// instead of copying it.
+    /// Stores `mark` as the newest accepted head, unless the stored one is from the same shard and at least
+    /// as new. Returns whether it did. The head is shared with other targets, not copied.
     pub fn store_shared_head_if_newer(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if let Some(stored) = self.head()
@@ -507,7 +507,8 @@ impl AgentState {
         let id = key.public().id();
         let mut changed = false;
         for envelope in &mut self.outbox {
-            if !matches!(envelope.signatures(), [(signer, _)] if *signer == id) {
+            let has_only_current_signature = matches!(envelope.signatures(), [(signer, _)] if *signer == id);
+            if !has_only_current_signature {
                 *envelope = sign_receipt(envelope.unverified_body().to_vec(), key);
                 changed = true;
             }

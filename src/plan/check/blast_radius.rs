@@ -19,6 +19,7 @@ pub(super) fn is_within_blast_radius(
         return true; // A notification changes no target.
     }
     let snapshot = context.snapshot;
+    // Limits apply per group: the members of one pattern, or all the targets that belong to no pattern.
     let pattern = pattern_of(snapshot, &plan.target);
     let group = TargetGroup {
         counts: context.group_counts.get(&pattern).copied().unwrap_or_default(),
@@ -27,7 +28,8 @@ pub(super) fn is_within_blast_radius(
             .map(|pattern| pattern.max_changing),
         added_by_plan: u64::from(state.changing_until.is_none()),
     };
-    if !group.allows(group.counts, Some(snapshot.genesis.parameters.changing_milli)) {
+    let cluster_limit_thousandths = snapshot.genesis.parameters.changing_milli;
+    if !group.allows(group.counts, Some(cluster_limit_thousandths)) {
         return false;
     }
     // Besides the cluster's limit, a policy's plan must meet that policy's own limits.
@@ -39,15 +41,16 @@ pub(super) fn is_within_blast_radius(
             return false;
         }
     }
-    // From rules 4 on, the limit of every other policy for this target applies too. Those limits count zero
-    // waiting plans, because a plan that awaits approval counts only towards its own template.
+    // From rules 4 on, the limit of every other policy for this target applies too. A plan that awaits
+    // approval counts only towards its own template, so none counts here.
+    let waiting_plans = 0;
     let is_proposal = policy.is_none();
     let Some(limiting_policies) = context.limiting.get(&plan.target) else { return true };
     limiting_policies.iter().all(|other| {
         // The limit of a policy in shadow mode applies only to proposals.
         let is_acting = other.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act);
         let applies = is_proposal || is_acting;
-        !applies || group.is_within_limit_of(other, 0, context)
+        !applies || group.is_within_limit_of(other, waiting_plans, context)
     })
 }
 
@@ -110,20 +113,21 @@ fn count_waiting_siblings(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>)
 
 /// Returns whether the plan is a pause by a template that has reached its cap on paused targets.
 fn exceeds_pause_cap(plan: &Plan, policy: &Policy, pattern: Option<&str>, snapshot: &Snapshot<'_>) -> bool {
+    // A fallback, which a policy applies when it has no data, is exempt from the cap.
     let is_capped_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
     if !is_capped_pause {
         return false;
     }
+    // Only an instance of a template, named `template@target`, has a cap.
     let Some((template, _)) = policy.name.split_once('@') else { return false };
     // A template has one cap for its listed targets, and one for the members of each pattern.
     let key = match pattern {
         Some(pattern) => format!("{template}@{pattern}"),
         None => template.to_owned(),
     };
+    let Some(quota) = snapshot.restraints.pauses.get(&key) else { return false };
+    let paused_targets = quota.held;
     // Once every target is counted as paused, this plan cannot add another one.
-    snapshot
-        .restraints
-        .pauses
-        .get(&key)
-        .is_some_and(|quota| quota.held >= quota.cap && quota.held < quota.targets)
+    let may_add_pause = paused_targets < quota.targets;
+    paused_targets >= quota.cap && may_add_pause
 }

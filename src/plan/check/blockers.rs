@@ -31,16 +31,19 @@ pub(super) fn meets_approval_requirements(
     if plan.reason == PlanReason::Rollback || approvals.needed == 0 {
         return true;
     }
-    // A plan that may wait a long time for approval must not cancel the evaluation of the applied plan.
+    // A plan that may wait a long time for approval must neither replace a plan that is still waiting, nor
+    // cancel the evaluation of the applied plan's effect.
     let has_pending_plan = snapshot.awaiting.contains_key(&plan.target) || state.judging.is_some();
+    // The plan must not expire or be evaluated within the period that operators have to approve it.
     let expires_late_enough = plan.expires_at.since(plan.issued_at) > approvals.within
         || is_cut_short_by_calendar(plan, policy, snapshot);
     let is_evaluated_late_enough = plan.verify.by.since(plan.issued_at) > approvals.within;
     expires_late_enough && is_evaluated_late_enough && !has_pending_plan
 }
 
-/// Returns whether no halted template, answered event, manual change or backoff blocks the plan (I32).
-/// `policy` is `None` for a proposal's plan.
+/// Returns whether the plan is free of these blockers (I32): a halted template, events that an earlier plan
+/// already responded to (answered), a manual change, plans that keep being undone, and a backoff. `policy` is
+/// `None` for a proposal's plan.
 pub(super) fn has_no_planning_blockers(
     plan: &Plan,
     policy: Option<&Policy>,
@@ -50,11 +53,12 @@ pub(super) fn has_no_planning_blockers(
 ) -> bool {
     let PlanningBlockers { targets, halts, answered, proposals: _, floors: _, pauses: _, minimums: _ } =
         &snapshot.restraints;
-    let is_halted = policy.and_then(|policy| policy.name.split_once('@')).is_some_and(|(template, _)| {
-        match target.pattern() {
-            Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
-            None => halts.contains_key(template),
-        }
+    // An instance is named `template@target`. A template whose plans failed on several targets is halted,
+    // separately for the members of each pattern.
+    let template = policy.and_then(|policy| policy.name.split_once('@')).map(|(template, _)| template);
+    let is_halted = template.is_some_and(|template| match target.pattern() {
+        Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
+        None => halts.contains_key(template),
     });
     // A policy does not respond to the same events twice. A fallback responds to missing data instead.
     let is_fallback = plan.reason == PlanReason::Fallback;

@@ -24,10 +24,12 @@ pub(super) fn displaces_valid_plan(plan: &Plan, state: &TargetState, context: &C
     let action = context.by_name.get(last.policy.as_str()).and_then(|policy| policy.action.as_ref());
     let needs_approval = action.is_some_and(|action| action.controls.approvals.needed > 0);
     let is_repeat = last.from == plan.preconditions.state && last.to == plan.desired;
+    // A new plan need not wait for an equal one that is held up by approvals (PLAN-29).
     last.reason == PlanReason::Rollback || (is_repeat && !needs_approval)
 }
 
-/// Returns whether the target's cooldown has passed, or a calendar's policy follows the rollback of a proposal.
+/// Returns whether the target's cooldown has passed. A policy that follows a calendar need not wait after the
+/// rollback that ends a proposal's hold (a temporary change).
 pub(super) fn target_cooldown_has_passed(
     target: &Target,
     state: &TargetState,
@@ -36,11 +38,14 @@ pub(super) fn target_cooldown_has_passed(
 ) -> bool {
     // From rules 4 on, the end of a proposal's hold must not leave the target in a state that a calendar
     // rules out.
-    let rollback = state.recent_plans.last().filter(|last| last.reason == PlanReason::Rollback);
-    let is_exempt = snapshot.genesis.rules.restores_every_hold()
-        && policy.is_some_and(|policy| policy.calendar_condition().is_some())
-        && rollback.is_some_and(|last| Proposal::is_label(&last.policy));
-    is_exempt || cooldown_has_passed(&target.id, state, target.cooldown, None, snapshot)
+    let is_calendar_policy = policy.is_some_and(|policy| policy.calendar_condition().is_some());
+    let hold_has_just_ended = state
+        .recent_plans
+        .last()
+        .is_some_and(|last| last.reason == PlanReason::Rollback && Proposal::is_label(&last.policy));
+    let is_exempt = snapshot.genesis.rules.restores_every_hold() && is_calendar_policy && hold_has_just_ended;
+    let of_any_policy = None;
+    is_exempt || cooldown_has_passed(&target.id, state, target.cooldown, of_any_policy, snapshot)
 }
 
 /// Returns whether the policy acts on the plan's target, has the plan's risk, and is not in cooldown (I15).
@@ -68,15 +73,17 @@ fn cooldown_has_passed(
     policy: Option<&str>,
     snapshot: &Snapshot<'_>,
 ) -> bool {
-    // The jitter is up to a quarter of the cooldown. The hash makes it unpredictable, but equal on all
-    // replicas.
+    const MAX_WAIT: Millis = Millis::from_secs(3600);
+    // The hash makes the jitter unpredictable, but equal on all replicas.
     let hash = Digest::of_value(&(target.as_str(), state.newest_seq.number(), state.newest_plan));
-    let [first_byte, ..] = *hash.as_bytes();
-    let jitter_ms = cooldown.times(u64::from(first_byte)).as_millis() / 1024;
+    let [random_byte, ..] = *hash.as_bytes();
+    // The jitter is `random_byte / 256` of a quarter of the cooldown.
+    let jitter_ms = cooldown.times(u64::from(random_byte)).as_millis() / (256 * 4);
     // I10: the jitter is rounded down to whole windows.
     let window_ms = snapshot.genesis.parameters.window.as_millis();
     let partial_window_ms = jitter_ms.checked_rem(window_ms).unwrap_or(jitter_ms);
-    let wait = Millis::from_secs(3600).min(cooldown.plus(Millis::new(jitter_ms - partial_window_ms)));
+    let jitter = Millis::new(jitter_ms - partial_window_ms);
+    let wait = cooldown.plus(jitter).min(MAX_WAIT);
     for logged in &state.recent_plans {
         if policy.is_some_and(|name| name != logged.policy) {
             continue;
@@ -140,12 +147,14 @@ pub(super) fn count_plans_in_last_hour(
 /// uses none (I11).
 fn plans_that_count<'a>(state: &'a TargetState, snapshot: &Snapshot<'_>) -> Vec<&'a RecentPlan> {
     let mut counted = Vec::new();
+    // Going back in time, the state after each plan is the one that its successor started from.
     let mut state_after = state.state;
     for logged in state.recent_plans.iter().rev() {
         let is_retry = matches!(logged.to, DesiredState::Retried { .. });
         // A plan that was not applied had no effect if the state stayed the same. A retry always counts.
         let changed_nothing = !logged.applied && !is_retry && logged.from == state_after;
-        if !(changed_nothing && snapshot.genesis.rules.budgets_count_changes()) {
+        let is_free = changed_nothing && snapshot.genesis.rules.budgets_count_changes();
+        if !is_free {
             counted.push(logged);
         }
         state_after = logged.from;
@@ -153,7 +162,8 @@ fn plans_that_count<'a>(state: &'a TargetState, snapshot: &Snapshot<'_>) -> Vec<
     counted
 }
 
-/// Returns whether the change reaches the policy's dead band, and fits its hourly budget in that direction (I23).
+/// Returns whether the change in the target's amount is at least the policy's minimum (its dead band), and
+/// fits the policy's hourly budget in that direction along with its earlier plans (I23).
 pub(super) fn is_within_slot_limits(
     plan: &Plan,
     policy: &Policy,

@@ -24,14 +24,15 @@ pub(super) fn is_cut_short_by_calendar(plan: &Plan, policy: &Policy, snapshot: &
 
 /// Returns whether the calendars allow the plan in every minute before it expires (I37).
 fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
+    const MINUTE_MS: u64 = 60_000;
     let governance = &snapshot.genesis.governance;
     // The cap bounds the work for a plan that expires too late, which I12 rejects anyway.
     let last_valid_at = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(MAX_PLAN_LIFETIME));
-    let minutes = plan.issued_at.as_millis() / 60_000..=last_valid_at.as_millis() / 60_000;
+    let minutes = plan.issued_at.as_millis() / MINUTE_MS..=last_valid_at.as_millis() / MINUTE_MS;
     // A calendar that is missing, or whose time zone offsets have run out, allows nothing.
     let holds_throughout = |calendar: Option<&Calendar>, must_be_in: bool| {
         minutes.clone().all(|minute| {
-            let time = UnixMillis::new(minute * 60_000);
+            let time = UnixMillis::new(minute * MINUTE_MS);
             calendar.and_then(|calendar| calendar.contains(time)) == Some(must_be_in)
         })
     };
@@ -42,6 +43,7 @@ fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>
             let must_be_in = false;
             holds_throughout(Some(freeze), must_be_in)
         });
+    // A schedule lets a policy act either only during a calendar (`is_during`), or only outside it.
     let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
     avoids_freezes
         && schedule.is_none_or(|schedule| {

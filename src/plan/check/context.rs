@@ -99,8 +99,8 @@ fn count_changing_targets<'a, 'b>(
     groups
 }
 
-/// Returns the counts that limit each instance of a template, by the instance's name. They cover those of the
-/// template's targets that are in the same group as the instance's own target.
+/// Returns, by the name of each instance of a template, how many of the template's targets there are and how
+/// many are changing. Only targets of the same pattern as the instance's own target are counted.
 fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, TargetCounts> {
     let genesis = snapshot.genesis;
     let mut by_instance = BTreeMap::new();
@@ -108,7 +108,8 @@ fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<
         if !template.policy.acts_on_each_target() {
             continue;
         }
-        let instances = &genesis.policies[template.places.clone()];
+        let instance_indexes = template.places.clone();
+        let instances = &genesis.policies[instance_indexes];
         let actions = instances.iter().filter_map(|instance| instance.action.as_ref());
         let groups = count_changing_targets(snapshot, actions.map(|action| &action.target));
         for instance in instances {
@@ -120,7 +121,8 @@ fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<
     by_instance
 }
 
-/// Returns the policies with a `changing_at_once`, by target. The result is empty before rules 4.
+/// Returns, by target, the policies that limit how many targets may change at once (`changing_at_once`,
+/// stored as `changing_milli`). The result is empty before rules 4.
 fn limiting_policies_by_target<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a TargetId, Vec<&'a Policy>> {
     let mut by_target: BTreeMap<&TargetId, Vec<&Policy>> = BTreeMap::new();
     if !snapshot.genesis.rules.limits_belong_to_targets() {

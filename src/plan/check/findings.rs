@@ -12,9 +12,11 @@ pub(super) fn has_supporting_finding(plan: &Plan, policy: &Policy, context: &Che
     context.findings_for_policy(&policy.name).any(|finding| {
         let is_current = finding.window == context.snapshot.window;
         match (plan.reason, plan.desired) {
+            // A fallback responds to a lack of data, which the `Blind` symptom reports.
             (PlanReason::Fallback, _) => is_current && finding.symptom == Symptom::Blind,
             // A retry or an unsent notification may rest on a finding from an earlier window (PLAN-10).
             (_, DesiredState::Retried { .. }) => is_proven_symptom(finding.symptom),
+            // A late notification must be about the same occurrence of the symptom, identified by its start.
             (_, DesiredState::Told { since, .. }) if !is_current => {
                 context.snapshot.genesis.rules.remembers_notifications()
                     && since == finding.since

@@ -24,7 +24,7 @@ pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &Check
             .findings_for_policy(policy)
             .any(|finding| finding.window == snapshot.window && is_proven_symptom(finding.symptom))
     };
-    // A hold that has ended is undone by the reverse of the proposed change.
+    // A hold makes the change temporary. Once the hold has ended, the change is reversed.
     let is_restoring = plan.reason == PlanReason::Rollback
         && matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now)
         && states == (change.to, change.from);
@@ -52,39 +52,42 @@ pub(super) fn is_approved(proposal: &Proposal, target: &Target, snapshot: &Snaps
     } else {
         approvers().map(|party| party.keyid).collect::<BTreeSet<_>>().len()
     };
+    // The target's owner must be the author or an approver, unless a grant needs no approvals at all.
     let owner_consents = approvers().chain([author]).any(|party| party.owner.as_ref() == Some(&target.owner));
     let grant_waives_approval = grant.is_some() && needed == 0;
     given >= needed && (owner_consents || grant_waives_approval)
 }
 
-/// Returns whether a plan of a proposer is within that proposer's grant (I35).
+/// Returns whether a proposer's plan is within its grant, which is the configuration of the targets, kinds of
+/// change and step that it may propose, and of the finding that it must cite (I35).
 pub(super) fn is_within_grant(plan: &Plan, proposal: &Proposal, snapshot: &Snapshot<'_>) -> bool {
     let Some((_, grant)) = snapshot.genesis.governance.proposer_by_key(proposal.author.keyid) else {
         return false;
     };
-    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     // Each kind of change, with whether the plan makes it. The grant must list all that it makes.
     let uses = [
         (ChangeKind::Increase, added > 0),
-        (ChangeKind::Decrease, taken > 0),
+        (ChangeKind::Decrease, removed > 0),
         (ChangeKind::Pause, plan.desired == DesiredState::Paused {}),
         (ChangeKind::Resume, plan.desired == DesiredState::Running {}),
         (ChangeKind::Choose, matches!(plan.desired, DesiredState::Chosen { .. })),
         (ChangeKind::Hold, proposal.change.hold.is_some()),
     ];
     // Tests whether the proposal cites this policy's finding, or that of its instance for this target.
-    let names = |policy: &String| {
+    let cites_finding_of = |policy: &String| {
         proposal
             .change
             .finding
             .as_ref()
             .is_some_and(|named| named == policy || *named == instance_name(policy, &plan.target))
     };
+    let allows_every_change = uses.iter().all(|(kind, is_used)| !is_used || grant.changes.contains(kind));
     grant.mode == PolicyMode::Act
         && grant.targets.iter().any(|pattern| matches_glob(pattern, &plan.target))
-        && uses.iter().all(|(kind, is_used)| !is_used || grant.changes.contains(kind))
-        && grant.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
-        && grant.only_when.as_ref().is_none_or(names)
+        && allows_every_change
+        && grant.max_step.is_none_or(|most| added.max(removed) <= u64::from(most))
+        && grant.only_when.as_ref().is_none_or(cites_finding_of)
 }
 
 /// Returns whether no other proposal holds the plan's target (I36).

@@ -113,10 +113,10 @@ pub(super) fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
             TargetKind::Number { max_step, .. },
         ) => before.abs_diff(after) <= *max_step,
         (
-            DesiredState::Retried { until: before, .. },
-            DesiredState::Retried { after, .. },
+            DesiredState::Retried { until: previous_period_end, .. },
+            DesiredState::Retried { after: period_start, .. },
             TargetKind::Tasks { .. },
-        ) => before <= after,
+        ) => previous_period_end <= period_start,
         // States of the wrong kind violate I5, and the remaining kinds have no step limit.
         (_, _, _) => true,
     }
@@ -170,6 +170,7 @@ pub(super) fn is_valid_rollback(
 ) -> bool {
     let ends_pause = plan.desired == DesiredState::Running {} && snapshot.genesis.rules.protects_pauses();
     let Some(failed) = &state.failed else { return false };
+    // `made` is the state that the failed plan set, and `back` is its rollback state.
     let undoes_failed_plan = failed.policy == plan.policy
         && failed.made == plan.preconditions.state
         && failed.back == plan.desired;
@@ -186,8 +187,9 @@ pub(super) fn is_valid_rollback(
     undoes_failed_plan && policy_allows_it && !is_irreversible
 }
 
-/// Returns whether a fallback moves the target towards the fallback state, and no fallback of the policy has reached
-/// that state in the last hour (I26). Other plans always pass.
+/// Returns whether a fallback (the change that a policy makes when it has no data) moves the target towards
+/// the fallback state, and no fallback of the policy has reached that state in the last hour (I26). Other
+/// plans always pass.
 pub(super) fn may_fall_back(
     plan: &Plan,
     policy: &Policy,

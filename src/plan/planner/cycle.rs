@@ -119,7 +119,8 @@ impl<'a> CyclePlanner<'a> {
             && !is_notification_target(state)
             && let Some(index) = self.snapshot.genesis.target_index(target)
         {
-            self.changing.set_changing(self.snapshot.genesis, index, true);
+            let is_changing = true;
+            self.changing.set_changing(self.snapshot.genesis, index, is_changing);
         }
     }
 
@@ -156,21 +157,23 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    /// Returns the policy's plan that made things worse, if the target is still in the state that the plan
-    /// set (PLAN-15).
+    /// Returns the policy's plan that made things worse, if it is to be rolled back now: the policy allows
+    /// that, and the target is still in the state that the plan set (PLAN-15).
     pub(super) fn failed_plan(&self, policy: &Policy) -> Option<&'a FailedPlan> {
         let action = policy.action.as_ref()?;
         // From rules 3 on, a pause is undone only if the policy explicitly asks for that with `Resume`.
-        match action.controls.if_worse {
-            IfWorse::Rollback
-                if action.change == ActionKind::Pause && self.snapshot.genesis.rules.protects_pauses() =>
-            {
-                return None;
-            }
-            IfWorse::Rollback | IfWorse::Resume => {}
-            IfWorse::Keep => return None,
+        let is_protected_pause =
+            action.change == ActionKind::Pause && self.snapshot.genesis.rules.protects_pauses();
+        let may_roll_back = match action.controls.if_worse {
+            IfWorse::Resume => true,
+            IfWorse::Rollback => !is_protected_pause,
+            IfWorse::Keep => false,
+        };
+        if !may_roll_back {
+            return None;
         }
         let state = *self.with_failures.get(&action.target)?;
+        // `made` is the state that the failed plan set, and `back` is its rollback state.
         let failed = state.failed.as_ref()?;
         let is_own = failed.policy == Digest::of_value(policy);
         // A retry or a notification leaves no lasting state, and cannot be undone.

@@ -27,13 +27,12 @@ impl CyclePlanner<'_> {
         let (current, earlier): (Vec<&Finding>, Vec<&Finding>) = self
             .findings_for_policy(&policy.name)
             .partition(|finding| finding.window == self.snapshot.window);
-        // An outstanding retry takes priority over an inconclusive finding in this window.
-        let chosen = current
-            .iter()
-            .find(|finding| is_actionable_symptom(finding.symptom))
-            .or_else(|| earlier.first())
-            .or_else(|| current.first())
-            .copied();
+        // A finding from an earlier window is present only while its retry or notification is still due. It
+        // takes priority over an inconclusive finding in this window.
+        let conclusive = current.iter().find(|finding| is_actionable_symptom(finding.symptom));
+        let still_due = earlier.first();
+        let inconclusive = current.first();
+        let chosen = conclusive.or(still_due).or(inconclusive).copied();
         let Some(finding) = chosen else {
             return Err(PolicyDecision::Quiet { why: self.reason_for_no_finding(index, policy) }.into());
         };
@@ -49,8 +48,10 @@ impl CyclePlanner<'_> {
             | Symptom::Limit
             | Symptom::Stall
             | Symptom::Outlier => PlanReason::Detector,
+            // The detector has reached its hourly limit on findings.
             Symptom::Withheld => return Err(HoldReason::Withheld.into()),
             Symptom::Expression => PlanReason::Expression,
+            // The policy has no data.
             Symptom::Blind => PlanReason::Fallback,
             Symptom::Disputed => return Err(HoldReason::Disputed.into()),
             // `Gap` and `Contradicted` findings never belong to a policy.
@@ -83,28 +84,24 @@ impl CyclePlanner<'_> {
         if let Condition::Expression { expression, .. } = &policy.condition {
             return self.expression_no_finding_reason(index, expression);
         }
-        let needs_interval = policy.condition.watches_silence();
         let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
-        // A `failing` condition needs only its series of failures, because a target may never have succeeded.
+        // A `failing` condition needs only its first reading, the failures, because a target may never have
+        // succeeded.
         let needed =
             if matches!(policy.condition, Condition::Failing(_)) { &readings[..1] } else { &readings };
         if needed.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;
         }
-        // Silence can be judged only against a known sample interval.
-        match self.snapshot.readings.get(index) {
+        // Silence can be judged only against a known sample interval. Zero means that it is not known yet.
+        let main_reading = self.snapshot.readings.get(index);
+        let lacks_interval = matches!(
+            main_reading,
             Some(IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 })
-                if needs_interval =>
-            {
-                QuietReason::IntervalNotLearned
-            }
-            Some(
-                IndicatorReading::NoSamples { .. }
-                | IndicatorReading::Fresh(_)
-                | IndicatorReading::Held { .. }
-                | IndicatorReading::Unknown,
-            )
-            | None => QuietReason::NoSymptom,
+        );
+        if lacks_interval && policy.condition.watches_silence() {
+            QuietReason::IntervalNotLearned
+        } else {
+            QuietReason::NoSymptom
         }
     }
 
@@ -119,10 +116,10 @@ impl CyclePlanner<'_> {
         };
         match expression.evaluate_final_value(&inputs, symptom_truth) {
             StepValue::Unknown(step) => {
-                let part = expression
-                    .format_subexpressions(|input| expression.names()[input].clone())
-                    .into_iter()
-                    .nth(step);
+                // `step` is the index of the subexpression that has no value.
+                let subexpressions =
+                    expression.format_subexpressions(|input| expression.names()[input].clone());
+                let part = subexpressions.into_iter().nth(step);
                 let never_seen = match expression.steps().get(step) {
                     Some(ExpressionStep::Input(input)) => {
                         matches!(
@@ -176,6 +173,7 @@ pub(super) fn needs_notification(finding: &Finding, policy: &Policy, snapshot: &
         || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow)
         || genesis.governance.schedule_for(&policy.name).is_some()
         || policy.calendar_condition().is_some();
+    // A record holds the start of the symptom about which the policy last notified people.
     let last_notified_since =
         snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
     genesis.rules.remembers_notifications()

@@ -80,22 +80,29 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    /// Returns the number of other busy targets and the limit, if the template's waiting plans use that up (PLAN-44).
+    /// Checks a template's limit on changing targets, counting those whose plans await approval as changing
+    /// too (PLAN-44). Returns the number of other such targets and the limit if the limit is reached, and
+    /// otherwise `None`.
     fn exceeded_approval_limit(&self, policy: &Policy, action: &PolicyAction) -> Option<(usize, usize)> {
         let genesis = self.snapshot.genesis;
         // Only plans that need approval wait, and they count only from rules 4 on.
         if action.controls.approvals.needed == 0 || !genesis.rules.limits_belong_to_targets() {
             return None;
         }
-        let milli = action.controls.changing_milli;
+        let limit_thousandths = action.controls.changing_milli;
         let target = genesis.target(&action.target)?;
         let template = genesis.template_for_policy(policy)?;
-        let name = target.halt_name(&template.policy.name);
+        let group_name = target.halt_name(&template.policy.name);
         let groups = self.approval_groups.get_or_init(|| ApprovalGroup::find_all((self.complete)()));
-        groups.get(&name)?.exceeded_limit(milli, &action.target, self.claimed_targets.keys())
+        groups.get(&group_name)?.exceeded_limit(
+            limit_thousandths,
+            &action.target,
+            self.claimed_targets.keys(),
+        )
     }
 
-    /// Checks that the target has no valid rollback, and no valid plan for the same change (PLAN-42).
+    /// Checks that the target's newest plan, if it can still be applied, is neither a rollback nor a plan for
+    /// the same change (PLAN-42).
     pub(super) fn check_is_no_repeat(
         &self,
         target: &Target,
@@ -136,11 +143,13 @@ impl<'a> CyclePlanner<'a> {
         // Work out for the report why the other policy was tried first.
         let winner = self.priority_key(first);
         let loser = self.priority_key(policy);
-        let because = if loser.has_no_rollback && !winner.has_no_rollback {
+        let only_winner_rolls_back = loser.has_no_rollback && !winner.has_no_rollback;
+        let because = if only_winner_rolls_back {
             Precedence::TakesBack
         } else if winner.failures_in_a_row < loser.failures_in_a_row {
             Precedence::FailedLess
         } else {
+            // The winner comes first in the configuration.
             Precedence::StandsFirst
         };
         Err(HoldReason::TargetTaken { by: first.name.clone(), wanted: plan.desired, because })

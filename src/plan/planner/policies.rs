@@ -42,12 +42,14 @@ impl CyclePlanner<'_> {
         }
     }
 
-    /// Builds the plan that rolls back the policy's failed plan (PLAN-15).
+    /// Builds the plan that rolls back the policy's failed plan, with its entry for the report (PLAN-15). The
+    /// error is the report's entry if there can be no such plan now.
     fn roll_back(
         &self,
         policy: &Policy,
         failed: &FailedPlan,
     ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
+        // `Found` is the decision of a policy that has no action, and only produces findings.
         let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?;
         let (target, state) = self.find_actionable_target(action)?;
         match self.snapshot.finality {
@@ -63,8 +65,9 @@ impl CyclePlanner<'_> {
         Ok((PolicyOutput::Plan(plan), decision))
     }
 
-    /// Builds a plan for the policy's symptom. In shadow mode the plan is only reported as advice, and is
-    /// never applied.
+    /// Builds a plan for the symptom of the policy at `index`, with its entry for the report. In shadow mode
+    /// the plan is only advice, and is never applied. The error is the report's entry if there is nothing new
+    /// to sign.
     fn plan_for_symptom(
         &self,
         index: usize,

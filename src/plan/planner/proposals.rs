@@ -20,7 +20,8 @@ use quorate_types::Millis;
 const PLAN_LIFETIME: Millis = Millis::from_secs(15 * 60);
 
 impl CyclePlanner<'_> {
-    /// Returns the plans for the proposals that are due, oldest first, and reserves their targets.
+    /// Returns the plans for the proposals that are due, oldest first and at most one per target, and
+    /// reserves their targets. A plan that the checker or `keep` rejects is left out.
     pub(super) fn plan_proposals(&mut self, keep: &mut PlanFilter<'_>) -> Vec<Plan> {
         let snapshot = self.snapshot;
         let mut plans = Vec::new();
@@ -43,7 +44,8 @@ impl CyclePlanner<'_> {
                 && self.check(&plan).is_ok()
                 && keep(PlanSource::Proposal(proposal), &plan)
             {
-                self.changing.set_changing(snapshot.genesis, index, true);
+                let is_changing = true;
+                self.changing.set_changing(snapshot.genesis, index, is_changing);
                 self.proposed_targets.insert(target, proposal);
                 plans.push(plan);
             }
@@ -103,12 +105,14 @@ impl CyclePlanner<'_> {
         };
         // PLAN-40: restoring the earlier state is a rollback, which no freeze delays.
         if proposal.is_open() {
-            self.calendars.restrict(&mut plan, None).ok()?;
+            let no_schedule = None;
+            self.calendars.restrict(&mut plan, no_schedule).ok()?;
         }
         Some(plan)
     }
 
-    /// Returns the goal of the policy whose finding an open proposal names, or else a goal that names no series.
+    /// Returns the condition by which the effect of a proposal's plan is judged. If an open proposal cites a
+    /// policy's finding, it is that policy's condition. Otherwise it is a placeholder that names no series.
     fn proposal_verification(&self, proposal: &Proposal, reason: PlanReason) -> PlanVerification {
         let genesis = self.snapshot.genesis;
         let by = self.snapshot.now.plus(genesis.governance.proposals.verify_within);

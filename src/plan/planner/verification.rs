@@ -16,6 +16,7 @@ pub(super) fn build_plan_verification(
     let (op, bound) = match (reason, &policy.condition) {
         // PLAN-23: for a fallback, the only goal is that data arrives again.
         (PlanReason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
+        // `leave` is the value at which the symptom ends.
         (_, Condition::Threshold { side: ThresholdSide::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
         (_, Condition::Threshold { side: ThresholdSide::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
         // These conditions have no fixed bound to return to, so the series only has to be present.
@@ -28,6 +29,7 @@ pub(super) fn build_plan_verification(
             | Condition::Brake { .. }
             | Condition::Detection { .. },
         ) => (VerifyOp::Present, Quantity::ZERO),
+        // The count of failures must drop below the threshold.
         (_, Condition::Failing(failing)) => (VerifyOp::AtMost, failing.threshold().minus(Quantity::ONE)),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),
         // A conservation policy has no action, so no plan needs this.
