@@ -411,7 +411,8 @@ impl VerifiedOperatorRequest {
         Self::verify_with_proposers(rules, bytes, (operators, &Governance::default()), cluster, epoch)
     }
 
-    /// Verifies a request like [`Self::verify_with_rules`], and also accepts a proposal that a proposer signed.
+    /// Parses a JSON envelope, and verifies its size, its signature, and its body's cluster and epoch. The
+    /// signer must be an operator, an owner who suspends a key, or a proposer who submits a proposal.
     pub fn verify_with_proposers(
         rules: Rules,
         bytes: &[u8],
@@ -456,15 +457,14 @@ impl VerifiedOperatorRequest {
         let first_key = envelope.signatures().first().map(|(key, _)| *key);
 
         // FOLD-O22: an owner's key is accepted only for a suspension.
-        let owner = match first_key.and_then(|key| operators.find_owner(key)) {
-            Some(owner)
-                if rules.authenticates_by_key()
-                    && parse(body).is_ok_and(|request| is_suspension(&request)) =>
-            {
-                Some(owner)
-            }
-            Some(_) | None => None,
-        };
+        let mut owner = first_key.and_then(|key| operators.find_owner(key));
+        let may_be_owner =
+            || rules.authenticates_by_key() && parse(body).is_ok_and(|request| is_suspension(&request));
+        if owner.is_some() && !may_be_owner() {
+            owner = None;
+        }
+
+        // Any other key that is not an operator's may be a proposer's.
         let proposer = match first_key {
             Some(key) if owner.is_none() && operators.find_by_key(key).is_none() => {
                 proposer_as_signer(governance, key)
@@ -475,16 +475,19 @@ impl VerifiedOperatorRequest {
         let keys = operators.iter().map(|(_, operator)| &operator.key).chain(extra_key);
 
         // Since rules 3, the signature may cover the body's digest, for signers that limit a message's size.
+        let threshold = 1;
         let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
-            let signed =
+            let of_digest =
                 Envelope::new(REQUEST_BY_DIGEST_TYPE, digest_text(body), envelope.signatures().to_vec());
-            signed.verify(REQUEST_BY_DIGEST_TYPE, keys, 1)? // FOLD-O25
+            of_digest.verify(REQUEST_BY_DIGEST_TYPE, keys, threshold)? // FOLD-O25
         } else {
-            envelope.verify(OPERATOR_REQUEST_TYPE, keys, 1)?
+            envelope.verify(OPERATOR_REQUEST_TYPE, keys, threshold)?
         };
         let [signer] = signed.signers.as_slice() else {
             return Err(OperatorRequestError::Signatures(signed.signers.len()));
         };
+
+        // The result describes the signer as an operator, even if it is an owner or a proposer.
         let operator = match owner {
             Some((name, key)) => Operator { name: "the owner".to_owned(), key: *key, owner: name.to_owned() },
             None => proposer

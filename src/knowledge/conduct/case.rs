@@ -225,8 +225,9 @@ impl VerifiedCase {
     ) -> Option<Self> {
         // Honest replicas at different heights sign different bodies, so collect the signatures of each body.
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
-        let has_valid_signature =
-            |envelope: &Envelope| envelope.verify(CASE_TYPE, committee.iter().map(|(_, key)| key), 1).is_ok();
+        let threshold = 1;
+        let keys = || committee.iter().map(|(_, key)| key);
+        let has_valid_signature = |envelope: &Envelope| envelope.verify(CASE_TYPE, keys(), threshold).is_ok();
         for envelope in answers.into_iter().filter_map(parse_envelope).filter(has_valid_signature) {
             by_body
                 .entry(envelope.unverified_body().to_vec())

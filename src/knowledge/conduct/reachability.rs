@@ -79,7 +79,8 @@ impl Reachability {
                 group.iter().any(|peer| self.are_linked(replica, *peer) == Some(true))
             };
             // Merge the replica and every group that it has a link to into one group.
-            let joined = groups.extract_if(.., is_linked_to_replica).flatten().chain([replica]).collect();
+            let mut joined: BTreeSet<_> = groups.extract_if(.., is_linked_to_replica).flatten().collect();
+            joined.insert(replica);
             groups.push(joined);
         }
         groups.sort_by_key(|group| (std::cmp::Reverse(group.len()), group.first().copied()));

@@ -46,12 +46,15 @@ pub(super) fn require_invalid_certificate(
 ) -> Result<(), EvidenceError> {
     // `None` means that a certificate is invalid whatever its signatures are.
     let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
-    let (first, count) = match index {
-        Some(index) => (usize::from(index), 1),
-        None => (0, usize::MAX),
+    let are_valid = match index {
+        Some(index) => {
+            // An index beyond the last signature proves nothing.
+            let named = signatures.iter().nth(usize::from(index));
+            named.is_none_or(|signed| signed.is_valid_signature(committee))
+        }
+        None => signatures.iter().all(|signed| signed.is_valid_signature(committee)),
     };
-    let mut checked = signatures.iter().skip(first).take(count);
-    if checked.all(|signed| signed.is_valid_signature(committee)) {
+    if are_valid {
         return Err(EvidenceError::CertificatesVerify);
     }
     Ok(())
@@ -79,11 +82,11 @@ pub(super) fn signatures_to_verify(
     certificates: &[u8],
     committee: &Committee,
 ) -> Result<Option<BTreeSet<ClaimedSignature>>, EvidenceError> {
-    let (justify, entry) = decode_certificates(certificates)?;
-    let Some(mut signatures) = justify.signatures(committee) else { return Ok(None) };
-    if let Some(entry) = entry {
-        let Some(in_entry) = entry.signatures(committee) else { return Ok(None) };
-        signatures.extend(in_entry);
+    let (parent_certificate, timeout_certificate) = decode_certificates(certificates)?;
+    let Some(mut signatures) = parent_certificate.signatures(committee) else { return Ok(None) };
+    if let Some(timeout_certificate) = timeout_certificate {
+        let Some(timeout_signatures) = timeout_certificate.signatures(committee) else { return Ok(None) };
+        signatures.extend(timeout_signatures);
     }
     Ok(Some(signatures))
 }
@@ -125,15 +128,15 @@ impl DecodedQuorumCertificate {
         let Self { view, height, block, signatures } = self;
         // The certificate of view zero has no signatures. It is valid only if it names the genesis block.
         if *view == View::ZERO {
-            let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
-            let genesis = match committee.origin() {
-                Some(origin) => (origin.start_height(), Digest::of_value(&(epoch, origin))),
+            let epoch_identity = ("quorate genesis", committee.cluster(), committee.epoch());
+            let (genesis_height, genesis_block) = match committee.origin() {
+                Some(origin) => (origin.start_height(), Digest::of_value(&(epoch_identity, origin))),
                 // The genesis block of a later epoch cannot be derived from its root alone, so accept any
                 // block rather than accuse the proposer.
                 None if committee.epoch() > Epoch::new(1) => (*height, *block),
-                None => (Height::ZERO, Digest::of_value(&epoch)),
+                None => (Height::ZERO, Digest::of_value(&epoch_identity)),
             };
-            let is_genesis = (*height, *block) == genesis && signatures.is_empty();
+            let is_genesis = *height == genesis_height && *block == genesis_block && signatures.is_empty();
             return is_genesis.then(BTreeSet::new);
         }
         let bytes = consensus_statement(committee, StatementKind::Vote, &(view, height, block));
@@ -155,7 +158,8 @@ struct DecodedTimeoutCertificate {
 }
 
 impl DecodedTimeoutCertificate {
-    /// Returns the signatures to verify, like [`DecodedQuorumCertificate::signatures`].
+    /// Returns the signatures to verify: those of the timeouts and of the embedded quorum certificate.
+    /// Returns `None` if the timeout certificate is invalid regardless of its signatures.
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, timeouts, high_qc } = self;
         // Each timeout names its signer's highest certified view. The embedded certificate must be for the

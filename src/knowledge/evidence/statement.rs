@@ -122,10 +122,12 @@ pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
     statements.iter().filter_map(|signed| ParsedStatement::read(&signed.bytes)).all(|statement| {
         if statement.kind == StatementKind::Conduct {
-            return rules.tracks_conduct();
+            rules.tracks_conduct()
+        } else if statement.kind == StatementKind::Report {
+            decode_body::<ReportHeader>(statement.body).is_ok_and(|header| header.is_valid_under(rules))
+        } else {
+            true
         }
-        statement.kind != StatementKind::Report
-            || decode_body::<ReportHeader>(statement.body).is_ok_and(|header| header.is_valid_under(rules))
     })
 }
 

@@ -72,16 +72,16 @@ impl AgreedTime {
         *latest_time = (*latest_time).max(Some(time)); // FOLD-T1: a replica's time never goes back.
         let mut times: Vec<UnixMillis> = self.newest.iter().flatten().copied().collect();
         times.sort_unstable_by(|earlier, later| later.cmp(earlier));
-        // FOLD-T2: the k-th largest time is at index k - 1. The lookup fails until a quorum of replicas has a
-        // time.
+        // FOLD-T2: take the latest time that f + 1 replicas have reached, and the latest that a quorum has.
+        // There is no agreed time until a quorum of replicas has signed a time.
         let reached_by_honest = *times.get(self.size.weak_quorum() - 1)?;
         let reached_by_quorum = *times.get(self.size.quorum() - 1)?;
         // The second bound keeps f + 1 fast clocks from moving agreed time far ahead of the others.
-        let candidate = Some(reached_by_honest.min(reached_by_quorum.plus(window.times(2))));
-        if candidate <= self.now {
+        let candidate = reached_by_honest.min(reached_by_quorum.plus(window.times(2)));
+        if self.now.is_some_and(|now| candidate <= now) {
             return None;
         }
-        self.now = candidate;
-        candidate
+        self.now = Some(candidate);
+        Some(candidate)
     }
 }

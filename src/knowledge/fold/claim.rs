@@ -99,11 +99,13 @@ impl AgentReportedState {
             self.dispute = None; // FOLD-D2: the metrics agree with the claim.
             return None;
         }
-        let end = closed.window.end_time(parameters.window);
-        let dispute = *self.dispute.get_or_insert(StateMismatchStart { from: end, since: closed.closed_at });
+        let window_end = closed.window.end_time(parameters.window);
+        // A mismatch that is already recorded keeps its start.
+        let new_dispute = StateMismatchStart { from: window_end, since: closed.closed_at };
+        let dispute = *self.dispute.get_or_insert(new_dispute);
         // FOLD-D3: correct series would have caught up with the claim in this time.
         let tolerated = target.cooldown.max(parameters.longest_hold);
-        if end.since(dispute.from) < tolerated {
+        if window_end.since(dispute.from) < tolerated {
             return None;
         }
         Some(Contradiction { receipt: self.receipt, seen: measured, since: dispute.since })

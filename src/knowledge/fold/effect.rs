@@ -121,8 +121,9 @@ impl PlanAwaitingEvaluation {
         !self.answered && controls.is_some_and(TargetControls::is_plan_released)
     }
 
-    /// Lets the baseline follow a worsening value until every sender has exported since the plan, because those exports
-    /// describe the time before it (FOLD-E13). Returns whether that is still so in the window that ends at `end`.
+    /// Updates the baseline (the values against which a plan's effect is judged) if the symptom worsens just
+    /// after the plan. Until every sender has exported again, samples still describe the time before the plan
+    /// (FOLD-E13). Returns whether the window that ends at `end` lies in that period.
     pub(super) fn catch_up_baseline(
         &mut self,
         plan: &Plan,
@@ -155,12 +156,6 @@ impl PlanAwaitingEvaluation {
         genesis: &Genesis,
     ) -> PlanEffect {
         let is_proposed = plan.reason == PlanReason::Proposal;
-        let pauses_for_events = self.policy(genesis).is_some_and(|policy| {
-            let policy_pauses =
-                policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
-            let pauses = if is_proposed { plan.desired == DesiredState::Paused {} } else { policy_pauses };
-            policy.indicator.statistic == Statistic::Increase && pauses
-        });
         if !is_proposed
             && self.policy(genesis).is_some_and(|policy| policy.switches_without_evaluation(genesis.rules))
         {
@@ -177,6 +172,7 @@ impl PlanAwaitingEvaluation {
 
         // A proposal is evaluated even if the policy of its finding does not evaluate its own plans.
         let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
+        let pauses_for_events = self.policy(genesis).is_some_and(|policy| is_pause_for_events(plan, policy));
         let effect = evaluate(closed, genesis, index, &self.baseline);
         if effect == PlanEffect::Worse && pauses_for_events && genesis.rules.protects_pauses() {
             return PlanEffect::Inconclusive; // FOLD-E11: work that was already running may still fail.
@@ -233,7 +229,9 @@ pub(super) fn evaluate_symptom(
     if is_judged { compare_symptom(closed, genesis, index, seen) } else { PlanEffect::Inconclusive }
 }
 
-/// Like [`evaluate_symptom`], but also for a policy that does not evaluate plans of its own.
+/// Returns whether the symptom of the policy at `index` is better or worse in this window than in `baseline`,
+/// its values from before a plan. The result is inconclusive if the data or the kind of condition permits no
+/// comparison.
 pub(super) fn compare_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
@@ -299,6 +297,17 @@ pub(super) fn compare_symptom(
         // A detector's baseline adapts to the observed values, so there is no fixed reference.
         | (Condition::Detection { .. }, _) => PlanEffect::Inconclusive,
     }
+}
+
+/// Returns whether the plan pauses its target because of a count of events, such as failures. `policy` is the
+/// plan's own, or the one whose finding a proposal names.
+fn is_pause_for_events(plan: &Plan, policy: &Policy) -> bool {
+    let pauses = if plan.reason == PlanReason::Proposal {
+        plan.desired == DesiredState::Paused {}
+    } else {
+        policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+    };
+    policy.indicator.statistic == Statistic::Increase && pauses
 }
 
 /// Returns whether the symptom of a threshold condition is worse now than it was before.

@@ -10,8 +10,9 @@ use quorate_types::{Millis, UnixMillis};
 const MAX_WAIT_FOR_GAIN: Millis = Millis::from_secs(1800);
 
 impl TargetRecord {
-    /// Makes the newest plan wait for the measurement of its gain instead of its evaluation deadline, if it is
-    /// an applied increase by a capacity model or a goal.
+    /// Makes the newest plan wait for the measurement of its gain (whether added workers raised throughput)
+    /// instead of its evaluation deadline. This applies only to an applied increase by a capacity model or a
+    /// goal.
     pub(super) fn await_gain(&mut self, now: UnixMillis, genesis: &Genesis) {
         let adds_workers = self.newest.as_ref().map(|newest| newest.document()).is_some_and(|plan| {
             plan.reason == PlanReason::Capacity
@@ -24,8 +25,9 @@ impl TargetRecord {
         }
     }
 
-    /// Settles the effect of the newest plan, if it waits for its gain. A plan that did not help is not rolled
-    /// back and causes no backoff, because analysis itself steps back and probes again.
+    /// Records `effect` for the newest plan, and returns the change that reports it. Returns `None` unless
+    /// the plan was waiting for the measurement of its gain in throughput. A plan that did not help is not
+    /// rolled back and causes no backoff, because analysis itself steps back and probes again.
     pub(super) fn settle_gain(&mut self, effect: PlanEffect, genesis: &Genesis) -> Option<FoldChange> {
         self.tracking.awaits_gain_until.take()?;
         let newest = self.newest.as_ref()?;

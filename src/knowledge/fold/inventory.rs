@@ -131,7 +131,9 @@ impl Inventory {
         self.patterns.values().any(|known| known.retired.contains_key(id))
     }
 
-    /// Stores a verified list, unless the same key has signed a later one (FOLD-M3, FOLD-M4).
+    /// Stores an agent's verified list of its engine's objects, unless the same key has signed a later one
+    /// (FOLD-M3, FOLD-M4). It records which members the engine no longer has and since when, and which new
+    /// objects may join the pattern.
     pub(super) fn record_list(
         &mut self,
         list: ObjectList,
@@ -193,7 +195,8 @@ impl Inventory {
         }
     }
 
-    /// Returns the members of a pattern that all live agents have missed for long enough (FOLD-M5).
+    /// Returns the members of a pattern that have been missing for long enough from every recent list of the
+    /// engine's objects (FOLD-M5). Each agent key has its own list.
     pub(super) fn due_to_retire(&self, pattern: &str, now: UnixMillis) -> Vec<TargetId> {
         let lists = self.patterns.get(pattern).into_iter().flat_map(|known| known.lists.values());
         let live = Vec::from_iter(lists.filter(|list| list.is_live(now)));
@@ -202,6 +205,7 @@ impl Inventory {
                 list.missing.get(*id).is_some_and(|since| list.logged_at.since(*since) >= RETIRE_AFTER)
             })
         };
+        // A member that is missing from every list is also missing from the first.
         let Some(first) = live.first() else { return Vec::new() };
         first.missing.keys().filter(is_gone).cloned().collect()
     }
@@ -227,7 +231,8 @@ impl Inventory {
         MAX_REMEMBERED.saturating_sub(retired.filter(|member| member.is_binding(now)).count())
     }
 
-    /// Remembers a target that is being removed, in place of the oldest one that restrains nothing (FOLD-M7).
+    /// Stores the recent history of a target that is being removed, in case it returns (FOLD-M7). Above the
+    /// limit, the oldest stored history is evicted, preferably one that no longer restricts plans.
     pub(super) fn remember(&mut self, member: &Target, history: RecentHistory, now: UnixMillis) {
         // A row (a target that the policy file declares) keeps less history than a pattern's member.
         let kept = if member.pattern().is_some() { Some(history) } else { history.for_row() };
@@ -235,11 +240,13 @@ impl Inventory {
         let inventory = self.patterns.entry(member.pattern().unwrap_or(ROWS).to_owned()).or_default();
         let retired = RetiredMember { at: now, first_state: member.kind.initial_state(), history };
         inventory.retired.insert(member.id.clone(), retired);
-        if inventory.retired.len() > MAX_REMEMBERED
-            && let Some((id, _)) =
-                inventory.retired.iter().min_by_key(|(_, member)| (member.is_binding(now), member.at))
-        {
-            inventory.retired.remove(&id.clone());
+        if inventory.retired.len() > MAX_REMEMBERED {
+            // `false` sorts first, so a history that restricts nothing is chosen if there is one.
+            let evicted =
+                inventory.retired.iter().min_by_key(|(_, member)| (member.is_binding(now), member.at));
+            if let Some(id) = evicted.map(|(id, _)| id.clone()) {
+                inventory.retired.remove(&id);
+            }
         }
     }
 
@@ -248,8 +255,9 @@ impl Inventory {
         self.patterns.values_mut().find_map(|known| known.retired.remove(target)).map(|member| member.history)
     }
 
-    /// Drops the lists of keys that are no longer bound, and what concerns former members. A removed pattern's members
-    /// are remembered like retired ones, because a revert can bring them back.
+    /// Drops the object lists of agent keys that are no longer bound, the entries of former members in the
+    /// other lists, and expired histories of retired members. A removed pattern keeps the histories of its
+    /// members, because reverting the removal can bring them back.
     pub(super) fn remove_outdated(
         &mut self,
         genesis: &Genesis,
@@ -264,7 +272,8 @@ impl Inventory {
                 list.missing.retain(|id, _| is_member(id));
                 genesis.pattern(name).is_some() && is_bound(name, *key)
             });
-            genesis.pattern(name).is_some() || !inventory.retired.is_empty()
+            let has_histories = !inventory.retired.is_empty();
+            genesis.pattern(name).is_some() || has_histories
         });
     }
 

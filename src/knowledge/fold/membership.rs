@@ -26,9 +26,13 @@ pub(super) fn place_targets(
     let mut new = wanted.into_values();
     let is_vacant = |target: &Target| target.kind == TargetKind::Removed;
     // A slot that this change vacates is not reused yet, because its target's plan must still be settled.
-    let vacant = placed.iter_mut().zip(current).filter(|(slot, before)| is_vacant(slot) && is_vacant(before));
-    for ((slot, _), target) in vacant.zip(&mut new) {
-        *slot = target;
+    for (slot, before) in placed.iter_mut().zip(current) {
+        if is_vacant(slot)
+            && is_vacant(before)
+            && let Some(target) = new.next()
+        {
+            *slot = target;
+        }
     }
     placed.extend(new);
     let genesis = signed.with_targets(placed)?;
@@ -85,7 +89,9 @@ fn members_under(signed: &Genesis, current: &Genesis, may_own: fn(&Pattern, &Tar
     by_pattern.into_values().flatten().collect()
 }
 
-/// Checks that a row which replaces a member keeps its kind and owner, because it also keeps its plans.
+/// Checks that `row`, a target that the policy file declares, keeps the kind and owner of the pattern member
+/// `current` that it replaces, because it also keeps that member's plans. Passes if `current` is not a
+/// member.
 fn check_override(row: &Target, current: &Target) -> Result<(), OperatorRefusal> {
     let Some(pattern) = current.pattern() else { return Ok(()) };
     if row.owner == current.owner && row.kind.accepts_state_kind(current.kind.initial_state()) {

@@ -108,7 +108,8 @@ pub fn verify_next_root(
     if rules.authenticates_by_key() {
         // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
         let is_urgent = next.root().standby || next.root().recovery.is_some();
-        let before = (is_urgent && genesis.rules.authenticates_by_key()).then_some((genesis, operators));
+        let excuses_uncontrolled = is_urgent && genesis.rules.authenticates_by_key();
+        let before = excuses_uncontrolled.then_some((genesis, operators));
         // A standby root is checked as if no key were suspended.
         let no_keys = BTreeSet::new();
         let suspended = if next.root().standby { &no_keys } else { operations.suspended_keys() };

@@ -321,6 +321,7 @@ impl OperatorState {
         if !matches!(request.request().request, OperatorAction::Suspend { .. }) {
             self.check_counter(request)?;
         }
+        let ignore_deadline = None;
         match &request.request().request {
             OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
                 target_indexes(targets, operator, parties).map(drop)
@@ -347,10 +348,10 @@ impl OperatorState {
             OperatorAction::Relearn { targets } => check_pools_are_scaled(targets, parties.genesis),
             OperatorAction::WithdrawPolicies {} => self.policies.check_can_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
-                self.check_approval(target, *plan, operator, parties, None).map(drop)
+                self.check_approval(target, *plan, operator, parties, ignore_deadline).map(drop)
             }
             OperatorAction::Reject { target, plan } => {
-                self.check_awaiting_approval(target, *plan, parties.genesis, None).map(drop)
+                self.check_awaiting_approval(target, *plan, parties.genesis, ignore_deadline).map(drop)
             }
         }
     }
@@ -401,9 +402,10 @@ impl OperatorState {
         let stopped = present
             .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
             .map(|(_, target)| &target.id);
-        // An entry for a pattern that stays holds the stops of its future members, and is not a target.
-        let already_removed =
-            self.removed.0.keys().filter(|id| wanted.genesis.pattern_for_stand_in(id).is_none());
+        // `removed` also has an entry for each pattern whose future members are stopped. That is not a
+        // target.
+        let is_remaining_pattern = |id: &TargetId| wanted.genesis.pattern_for_stand_in(id).is_some();
+        let already_removed = self.removed.0.keys().filter(|id| !is_remaining_pattern(id));
         let removed_with_stops =
             stopped.chain(already_removed).filter(|id| wanted.genesis.target_index(id).is_none());
         if parties.genesis.rules.keeps_stops_by_name()
@@ -627,8 +629,13 @@ fn initial_target_controls<'a>(
     rules: Rules,
 ) -> impl Iterator<Item = Arc<TargetControls>> {
     let mut last: Option<Arc<TargetControls>> = None;
-    targets.map(move |target| TargetControls::for_new_target(target, rules)).map(move |controls| {
-        let shared = last.take().filter(|last| **last == controls).unwrap_or_else(|| Arc::new(controls));
-        Arc::clone(last.insert(shared))
+    targets.map(move |target| {
+        let controls = TargetControls::for_new_target(target, rules);
+        let shared = match last.take() {
+            Some(previous) if *previous == controls => previous,
+            Some(_) | None => Arc::new(controls),
+        };
+        last = Some(Arc::clone(&shared));
+        shared
     })
 }

@@ -234,6 +234,7 @@ pub fn requested_change_digest(
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
     let digest = Digest::of_value(&(policies_digest, targets, sources, times));
+    // Relays are hashed only if there are any, before or after the change.
     match relays {
         Some((before, after)) if !before.is_empty() || !after.is_empty() => {
             Digest::of_value(&(digest, (before, after)))
@@ -266,8 +267,9 @@ pub(super) fn validate_change(
     Ok(wanted)
 }
 
-/// Validates a change against a genesis without members. Returns the resulting genesis, the change's digest,
-/// and the owners that must sign.
+/// Validates a change against a genesis without pattern members. Returns the resulting genesis, the change's
+/// digest, and the owners that must sign: `of_narrower` for targets whose limits only tighten, and `of_wider`
+/// for anything else.
 fn validate_signed_change(
     change: &RequestedChange<'_>,
     parties: EpochContext<'_>,
@@ -311,9 +313,9 @@ fn validate_signed_change(
         )
     };
     let policies = list.resolve(&genesis.declared_policies()).ok_or_else(unknown_kept_policy)?;
-    let checked =
-        changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
-    let changed = checked.map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    let changed =
+        changed.with_policies(&policies).map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    changed.check_policies().map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     required_owners.of_wider.extend(owners_of_affected_patterns(genesis, &changed));
 
     check_changed_genesis(&changed, parties, suspended)?;

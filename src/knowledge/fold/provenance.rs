@@ -75,7 +75,8 @@ impl Provenance {
 
     /// Records a newly logged plan as the target's newest change.
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
-        self.obsolete = None;
+        self.obsolete = None; // Whatever made the previous plan obsolete does not affect this one.
+
         // Remember whose pause a resume ends, because a rollback of the resume restores that pause.
         if plan.reason != PlanReason::Rollback {
             let resumes = plan.desired == DesiredState::Running {};
@@ -97,8 +98,8 @@ impl Provenance {
         });
     }
 
-    /// Records a plan from earlier rules, which kept neither its number nor its `on_stale`. So it counts as one that an
-    /// agent might roll back.
+    /// Records a plan that was logged before rules 4. Neither its number nor its `on_stale` was kept, so it
+    /// gets the number zero, and counts as a plan that an agent might roll back.
     pub(super) fn record_earlier_plan(&mut self, logged: &RecentPlan, author: PlanAuthor) {
         self.changes.push(LoggedChange {
             seq: CycleNumber::ZERO,
@@ -110,13 +111,15 @@ impl Provenance {
         });
     }
 
-    /// Records a receipt whose state has become the target's state.
+    /// Updates which plans may be in force, and who paused the target, after a receipt whose state has become
+    /// the target's state.
     pub(super) fn record_receipt(&mut self, receipt: &Receipt) {
         // The receipt shows that older plans are no longer in force.
         self.changes.retain(|change| change.seq >= receipt.seq);
-        let Some(change) = self.changes.first_mut().filter(|change| change.seq == receipt.seq) else {
+        let Some(change) = self.changes.first_mut() else { return };
+        if change.seq != receipt.seq {
             return;
-        };
+        }
         self.may_have_unknown_plan = false;
         match receipt.outcome {
             ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => change.is_applied = true,

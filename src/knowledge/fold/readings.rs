@@ -110,12 +110,13 @@ pub(super) enum Silence {
 
 /// Returns how each indicator is used, in the order of `Genesis::indicators` (MERGE-17).
 pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = IndicatorUsage> {
-    let policies = genesis.policies.iter();
-    // Each indicator is paired with its policy and its position in that policy. The main indicators come first.
-    let additional = policies.clone().flat_map(|policy| {
+    // Pair each indicator with its policy and its position in that policy. The main indicators of all
+    // policies come first, each at position 0, and then each policy's additional ones.
+    let main = genesis.policies.iter().map(|policy| (policy, 0));
+    let additional = genesis.policies.iter().flat_map(|policy| {
         (1..=policy.condition.additional_indicators().len()).map(move |position| (policy, position))
     });
-    let readers = policies.map(|policy| (policy, 0)).chain(additional);
+    let readers = main.chain(additional);
     genesis.indicators().zip(readers).map(|(indicator, (policy, position))| {
         // The series that measures a pool's work is converted to seconds (READ-5). It is never the main
         // indicator, which has position 0.
@@ -294,6 +295,7 @@ impl IndicatorHistory {
                 self.record_origin(merged);
             }
         }
+        // The last stored value, with the end of its window.
         let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
         let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
         let held_reading = last.map(|(value, since)| IndicatorReading::Held { value, since });
@@ -317,13 +319,14 @@ impl IndicatorHistory {
                 let is_overdue = |age: Millis| {
                     age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
                 };
-                if age.is_some_and(|age| !is_overdue(age)) { held_reading } else { None }
+                if age.is_none_or(is_overdue) { None } else { held_reading }
             }
             MergeOutcome::NoSamples => {
                 // A histogram that is exported without new values has no mean or quantile, but is not silent.
                 // So its last value is held for a limited time.
                 let is_idle_histogram = is_mean_or_quantile && merged.interval.is_some();
-                if is_idle_histogram && age <= Some(parameters.longest_hold) { held_reading } else { None }
+                let is_recent = age.is_none_or(|age| age <= parameters.longest_hold);
+                if is_idle_histogram && is_recent { held_reading } else { None }
             }
         };
         let reading = reading.unwrap_or_else(|| {
@@ -340,13 +343,16 @@ impl IndicatorHistory {
         reading
     }
 
-    /// Records which kind of series a mean or quantile comes from, which shows whether a missing value is a
-    /// loss (FOLD-R14).
+    /// Records whether a mean or quantile comes from a level (such as a gauge), from a histogram that gains
+    /// values in every export, or from one that has values only while there are events. That shows whether a
+    /// missing value is a loss (FOLD-R14).
     fn record_origin(&mut self, merged: &MergedIndicator) {
         self.origin = match merged.outcome {
             MergeOutcome::Value(_) if merged.is_level => ValueOrigin::Level,
             // A known export interval shows that the histogram is exported regularly.
-            MergeOutcome::Value(_) if merged.interval > Some(Millis::ZERO) => ValueOrigin::BusyHistogram,
+            MergeOutcome::Value(_) if merged.interval.is_some_and(|interval| interval > Millis::ZERO) => {
+                ValueOrigin::BusyHistogram
+            }
             // The histogram was exported without new values, so it has values only while there are events.
             MergeOutcome::NoSamples
                 if merged.interval.is_some() && self.origin == ValueOrigin::BusyHistogram =>
@@ -364,8 +370,11 @@ impl IndicatorHistory {
         let learned = self.learned_interval();
         let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
         // A stated interval of zero means that no sender has a known one.
-        let interval = if stated > Millis::ZERO {
-            if merged.is_sampled { stated } else { stated.max(learned) }
+        let is_stated = stated > Millis::ZERO;
+        let interval = if is_stated && merged.is_sampled {
+            stated
+        } else if is_stated {
+            stated.max(learned)
         } else if is_complete && merged.is_sampled && learned > Millis::ZERO {
             // The regular senders have ended, and their successors may be slower.
             learned.max(longest_export_interval(parameters.longest_hold))
@@ -377,7 +386,9 @@ impl IndicatorHistory {
         self.distances.push_back(interval.as_millis());
     }
 
-    /// Returns the interval in which silence is measured, or zero if it is not known yet (FOLD-R10).
+    /// Returns how often the indicator usually has a new value, or zero if that is not known yet (FOLD-R10).
+    /// Silence is measured in multiples of it. It is the senders' export interval, unless the policy waits
+    /// for silence and the gaps between the stored values show a different rhythm.
     fn usual_interval(&self, usage: IndicatorUsage, parameters: &Parameters) -> Millis {
         let export_interval = self.learned_interval();
         let times = self.values.iter().map(|value| value.window.start(parameters.window));
@@ -387,6 +398,7 @@ impl IndicatorHistory {
 
         // There are at most three gaps, shortest first.
         match (usage.silence, &gaps[..]) {
+            // The policy does not wait for silence.
             (None, _) => export_interval,
             // Tasks that export once have no interval. Neither have new workers, which may be slower than they look.
             (Some(_), [_, _, longest]) if export_interval == Millis::ZERO => {

@@ -116,10 +116,13 @@ impl TargetRecord {
             }
             None => (self.state.newest_seq, self.state.newest_plan) == (CycleNumber::ZERO, Digest::ZERO),
         };
-        // Only a proposal's plan can lack a policy.
         let is_pending_valid = self.pending.as_ref().is_none_or(|pending| {
-            pending.policy.map_or(genesis.rules.accepts_proposals(), |index| index < genesis.policies.len())
-                && pending.baseline.len() <= MAX_RECENT_VALUES
+            let is_policy_valid = match pending.policy {
+                Some(index) => index < genesis.policies.len(),
+                // Only a proposal's plan can lack a policy.
+                None => genesis.rules.accepts_proposals(),
+            };
+            is_policy_valid && pending.baseline.len() <= MAX_RECENT_VALUES
         });
 
         // `judging` and `changing_until` are derived for each snapshot, and are never stored.
@@ -135,27 +138,27 @@ impl TargetRecord {
             && self.evaluations_are_consistent(target, genesis)
     }
 
-    /// Returns whether the stored results belong to policies that act on this target, and any failed plan is
-    /// the newest one.
+    /// Returns whether the stored results and shadow plans (advice) belong to policies that act on this
+    /// target, each shadow plan's baseline is within its size limit, and any failed plan is the newest one.
     fn evaluations_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
         let acts_here = |name: &String| {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
         };
-        let newest_as_failed =
-            self.newest.as_ref().zip(self.state.failed.as_ref()).map(|(newest, failed)| {
-                let plan = newest.document();
-                // Under rules 4, a failed plan outlasts a change of its policy's timing, which changes the
-                // digest.
-                let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
-                to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
-            });
+        let is_failed_plan_newest = self.state.failed.as_ref().is_none_or(|failed| {
+            let Some(newest) = &self.newest else { return false };
+            let plan = newest.document();
+            // Under rules 4, a failed plan outlasts a change of its policy's timing, which changes the
+            // digest.
+            let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
+            *failed == to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
+        });
         let is_baseline_bounded = |record: &AdviceRecord| {
             record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= MAX_RECENT_VALUES)
         };
         self.state.records.keys().chain(self.state.advice.keys()).all(acts_here)
             && self.state.advice.values().all(is_baseline_bounded)
-            && (self.state.failed.is_none() || self.state.failed == newest_as_failed)
+            && is_failed_plan_newest
     }
 
     /// Returns the policy and the evaluation deadline of the newest plan, if that plan is applied and its
@@ -184,7 +187,8 @@ impl TargetRecord {
         controls: Option<&TargetControls>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
-        // FOLD-S7: an unanswered plan counts until it is withdrawn, and for a while after that.
+        // FOLD-S7: a plan without a receipt, which agents may apply, counts until it is withdrawn, and for a
+        // while after that.
         if let Some(withdraw_at) = self.tracking.withdraw_at
             && controls.is_some_and(TargetControls::is_plan_released)
         {
@@ -196,6 +200,8 @@ impl TargetRecord {
         {
             return Some(until);
         }
+
+        // Otherwise the target is changing until its plan's effect is evaluated, at the time `pending.by`.
         let pending = self.pending.as_ref()?;
         // A plan without a receipt counts only until its deadline, because its agent may be down.
         let is_changing = pending.applied || (pending.may_be_applied(controls) && now < pending.by);
@@ -216,11 +222,13 @@ impl TargetRecord {
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
         // Under rules 4, a resume ends the retries by using up the attempts. Earlier rules compare the cycle
         // of the resume with that of the plan.
-        let (may_retry, counts_as_attempt) = if rules.derives_modes() {
-            (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS, self.reported >= plan.seq)
+        let may_retry = if rules.derives_modes() {
+            self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS
         } else {
-            (controls.is_some_and(|controls| controls.resumed_in_cycle() < plan.seq), true)
+            controls.is_some_and(|controls| controls.resumed_in_cycle() < plan.seq)
         };
+        let has_receipt = self.reported >= plan.seq;
+        let counts_as_attempt = has_receipt || !rules.derives_modes();
         if plan.reason == PlanReason::Rollback
             && !was_applied
             && plan.preconditions.state == self.state.state

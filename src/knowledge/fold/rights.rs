@@ -105,15 +105,16 @@ fn check_scope(
 
     // A stop of all targets is refused if a limited scope covers none, because it would stop nothing.
     let stops_all = matches!(action.stopped_targets(), Some(TargetSelection::All(_)));
+    let covers_anything = || {
+        genesis.present_targets().any(|(_, target)| scope.covers(&target.id))
+            || genesis.patterns().iter().any(|pattern| scope.covers(&pattern.stand_in_id()))
+    };
+    let is_limited = scope.targets.is_some();
     let out_of_scope = if !scope.allows(kind) {
         format!("requests of the kind `{}`", kind.as_str())
     } else if let Some(target) = targets.into_iter().find(|target| !scope.covers(target)) {
         format!("target {target}")
-    } else if stops_all
-        && scope.targets.is_some()
-        && !genesis.present_targets().any(|(_, target)| scope.covers(&target.id))
-        && !genesis.patterns().iter().any(|pattern| scope.covers(&pattern.stand_in_id()))
-    {
+    } else if stops_all && is_limited && !covers_anything() {
         "any existing target".to_owned()
     } else {
         return Ok(());

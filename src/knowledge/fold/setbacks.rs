@@ -66,9 +66,10 @@ impl TemplateFailures {
         self.recent.entry(name).or_default().insert(target.clone(), now);
     }
 
-    /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
-    /// halted template with its first affected target. `count_changed` returns the number of targets that a
-    /// template changed recently, among those of a pattern or among the listed ones.
+    /// Halts the policy templates whose plans failed or were undone on too many targets, both in number and
+    /// as a fraction of the targets that they changed. Returns each newly halted template with its first
+    /// affected target. `count_changed` returns the number of targets that a template changed recently, among
+    /// the members of the given pattern, or for `None` among the targets of no pattern.
     pub(super) fn halt_failing_templates(
         &mut self,
         now: UnixMillis,

@@ -59,12 +59,14 @@ impl SlidingCount {
 
     /// Adds events to the bucket that contains `time`. Each bucket covers a thirtieth of the period `over`.
     fn add(&mut self, time: UnixMillis, events: Interval, over: Millis) {
-        let bucket_number =
-            |time: UnixMillis| time.as_millis() / over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
+        if events == NO_EVENTS {
+            return;
+        }
+        let bucket_length_ms = over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
+        let bucket_number = |time: UnixMillis| time.as_millis() / bucket_length_ms;
         let position =
             self.buckets.partition_point(|bucket| bucket_number(bucket.first) < bucket_number(time));
         match self.buckets.get_mut(position) {
-            _ if events == NO_EVENTS => {}
             Some(bucket) if bucket_number(bucket.first) == bucket_number(time) => {
                 bucket.first = bucket.first.min(time);
                 bucket.last = bucket.last.max(time);
@@ -90,6 +92,31 @@ impl SlidingCount {
             }
         }
         Interval { low, median: low, high: high.max(low) }
+    }
+}
+
+/// Returns the reading for a sum of events that a policy compares with a threshold on `side`. `has_gap` means
+/// that windows were missed in the period, and `has_enough_events` that the known events end the symptom.
+///
+/// Missed windows can only hide events, so the sum is then a lower bound. The median is the end that is
+/// further from the symptom, so that a wide range alone does not suggest one.
+fn sum_to_outcome(
+    sum: Interval,
+    side: ThresholdSide,
+    has_gap: bool,
+    has_enough_events: bool,
+) -> MergeOutcome {
+    match side {
+        ThresholdSide::Below if has_gap && has_enough_events => {
+            MergeOutcome::Value(sum.without_upper_bound())
+        }
+        // FOLD-R7: the missing events may have occurred in the gap.
+        ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
+        ThresholdSide::Below if !sum.is_unbounded() => {
+            MergeOutcome::Value(Interval { median: sum.high, ..sum })
+        }
+        ThresholdSide::Above if has_gap => MergeOutcome::Value(sum.without_upper_bound()), // FOLD-R7
+        ThresholdSide::Above | ThresholdSide::Below => MergeOutcome::Value(sum),
     }
 }
 
@@ -124,10 +151,11 @@ impl SlidingCounts {
         let start = window.start(length);
         let end = window.end_time(length);
 
+        // A count is covered from the time since which no window was missed.
         // The silence before the first sample counts as having no events, unless the policy looks for too
         // few. Silence cannot prove that.
-        let covered_since = if side == ThresholdSide::Above { silent_since } else { start };
-        let new_count = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
+        let first_covered = if side == ThresholdSide::Above { silent_since } else { start };
+        let new_count = SlidingCount { covered: (first_covered, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);
         let period_start = end.minus(over);
@@ -137,10 +165,12 @@ impl SlidingCounts {
         for (age, increase) in &merged.increases {
             let began = age.windows().map(|windows| start.minus(length.times(windows)));
             if let Some(began) = began.filter(|began| *began >= period_start) {
-                count.add(began, Interval { high: Quantity::ZERO, ..Interval::point(*increase) }, over);
+                let lower_end_only = Interval { high: Quantity::ZERO, ..Interval::point(*increase) };
+                count.add(began, lower_end_only, over);
             }
         }
-        count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
+        let upper_end_only = Interval { high: events.high, ..NO_EVENTS };
+        count.add(end, upper_end_only, over);
         let sum = count.sum_since(period_start);
 
         // A `covered_since` of zero means that no window was ever missed.
@@ -151,20 +181,7 @@ impl SlidingCounts {
         );
         merged.is_sampled = true;
 
-        // Missed windows can only hide events, so the sum is then a lower bound. The median is the end that
-        // is further from the symptom, so that a wide range alone does not suggest one.
-        merged.outcome = match side {
-            ThresholdSide::Below if has_gap && has_enough_events => {
-                MergeOutcome::Value(sum.without_upper_bound())
-            }
-            // FOLD-R7: the missing events may have occurred in the gap.
-            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-            ThresholdSide::Below if !sum.is_unbounded() => {
-                MergeOutcome::Value(Interval { median: sum.high, ..sum })
-            }
-            ThresholdSide::Above if has_gap => MergeOutcome::Value(sum.without_upper_bound()), // FOLD-R7
-            ThresholdSide::Above | ThresholdSide::Below => MergeOutcome::Value(sum),
-        };
+        merged.outcome = sum_to_outcome(sum, side, has_gap, has_enough_events);
     }
 
     /// Returns the policies that are over their event-count threshold only because of events that a plan or
@@ -180,7 +197,8 @@ impl SlidingCounts {
             let Condition::Threshold { side: ThresholdSide::Above, enter, .. } = policy.condition else {
                 return None;
             };
-            // Under rules 1 to 3, a bucket has the time of its first window's end.
+            // Under rules 1 to 3, a bucket's time is the end of its first window, so shift the limit to
+            // match.
             let offset =
                 if genesis.rules.tracks_senders() { Millis::ZERO } else { genesis.parameters.window };
             let handled_until = until(policy)?.plus(offset);

@@ -328,11 +328,10 @@ impl ReplicatedState {
         let effect = if limit.is_some() { PlanEffect::Worse } else { PlanEffect::Better };
         let index = self.genesis.target_index(target);
         changes.extend(index.and_then(|index| self.targets.record_gain(index, effect, &self.genesis)));
-        let report = |size| FoldChange::Target {
-            target: target.clone(),
-            fact: Box::new(TargetUpdate::Bottleneck(size)),
-        };
-        changes.extend(limit.map(report));
+        if let Some(best_size) = limit {
+            let fact = Box::new(TargetUpdate::Bottleneck(best_size));
+            changes.push(FoldChange::Target { target: target.clone(), fact });
+        }
     }
 
     /// Returns the state of the target at this index in the genesis.
@@ -354,17 +353,17 @@ impl ReplicatedState {
         self.partial_snapshot(closed, &|_| true)
     }
 
-    /// Like [`Self::snapshot`], but to save copying, `targets` has only those for whose index `is_wanted`
-    /// returns true, and those that are changing or have failures. It has all of them while a proposal is
-    /// due.
+    /// Returns the planner's input for a closed window. To save copying, its `targets` has only those for
+    /// whose index `is_wanted` returns true, and those that are changing or have failures. It has all of them
+    /// while a proposal is due.
     #[doc(hidden)]
     #[must_use]
     pub fn partial_snapshot(&self, closed: &MergedWindow, is_wanted: &dyn Fn(usize) -> bool) -> Snapshot<'_> {
         let restraints = self.planning_blockers(closed.closed_at);
         let has_proposals = !restraints.proposals.due.is_empty();
-        let is_wanted = |index| has_proposals || is_wanted(index);
+        let is_included = |index| has_proposals || is_wanted(index);
         let targets =
-            self.targets.target_states(closed.closed_at, &self.genesis, &self.operations, is_wanted);
+            self.targets.target_states(closed.closed_at, &self.genesis, &self.operations, is_included);
         Snapshot {
             cluster: self.committee.cluster(),
             epoch: self.committee.epoch(),

@@ -112,31 +112,36 @@ impl Streak {
     }
 
     /// Records that a success may have happened as late as `time`.
-    fn doubt(&mut self, time: UnixMillis) {
+    fn record_possible_success(&mut self, time: UnixMillis) {
         self.doubt_until = self.doubt_until.max(time);
         for batch in self.batches.iter_mut().filter(|batch| batch.began < time) {
             batch.certain = Quantity::ZERO;
         }
     }
 
-    /// Starts over after a resume, and stays at zero while a person has paused the target (FOLD-R13).
+    /// Restarts the count of failures after the target is resumed or changed manually, and keeps it at zero
+    /// while a person has paused the target (FOLD-R13). `span` is the window that is being closed.
     pub(super) fn follow_switch(&mut self, switch: Switch, span: Span) {
         if switch.is_unreadable {
-            // An outage of the engine fails healthy jobs too, so failures during it are only possible.
+            // An outage of the engine fails healthy jobs too, so failures during it count as only possible.
             // Earlier ones stay certain, so that a brief outage does not hide a daily job's count.
             self.doubt_until = self.doubt_until.max(span.end);
         }
-        let was_paused = std::mem::replace(&mut self.was_paused, switch.is_paused);
-        let is_resumed = was_paused && !switch.is_paused;
+        let is_resumed = self.was_paused && !switch.is_paused;
+        self.was_paused = switch.is_paused;
         let restarts_now = switch.is_paused_by_hand || is_resumed;
         // Any other manual change also restarts the count, from the time of that change.
-        let restart_at = restarts_now.then_some(span.end).max(switch.changed_by_hand);
+        let restart_at = match (restarts_now, switch.changed_by_hand) {
+            (true, Some(changed_at)) => Some(changed_at.max(span.end)),
+            (true, None) => Some(span.end),
+            (false, changed_at) => changed_at,
+        };
         if let Some(time) = restart_at
             && time > self.reset_at
         {
             self.reset_at = time;
             self.batches.retain(|batch| batch.exported > time);
-            self.doubt(time);
+            self.record_possible_success(time);
         }
     }
 
@@ -144,13 +149,13 @@ impl Streak {
         self.was_paused && !switch.is_paused
     }
 
-    /// Lowers the count to `most` if the policy's template had used up its pause quota and one of its targets
-    /// is resumed (FOLD-R13). People resume targets once their common cause is fixed, so only a further
-    /// failure shows that this one is still broken.
-    pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, most: Quantity) {
-        let was_at_cap = std::mem::replace(&mut self.was_at_cap, is_at_cap);
-        if was_at_cap && has_resume && !self.was_paused {
-            let mut remaining = most;
+    /// Lowers the count of failures to at most `max_failures` if the policy's template had used up its pause
+    /// quota in the previous window, one of its targets is now resumed (`has_resume`), and this target was
+    /// running (FOLD-R13). People resume targets once their common cause is fixed, so only a further failure
+    /// shows that this one is still broken. `is_at_cap` is stored for the next window.
+    pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, max_failures: Quantity) {
+        if self.was_at_cap && has_resume && !self.was_paused {
+            let mut remaining = max_failures;
             // Keep the newest failures.
             for batch in self.batches.iter_mut().rev() {
                 batch.possible = batch.possible.min(remaining);
@@ -158,14 +163,18 @@ impl Streak {
                 remaining = remaining.minus(batch.possible);
             }
         }
+        self.was_at_cap = is_at_cap;
     }
 
-    /// Treats an outage of a source that used to send steadily as a gap. Its deltas and restarts may be lost in it.
+    /// Tracks whether the policy's source is sending, and records a gap in the data if a steady source stops.
+    /// Events may be lost in such an outage. A lookback is the longest time for which a value is held without
+    /// a new sample.
     pub(super) fn follow_source(&mut self, is_sending: bool, span: Span) {
         let (sending_since, last_sent) = self.sending;
         let is_interrupted = span.start.since(last_sent) > span.lookback;
         if is_sending {
-            self.sending = (if is_interrupted { span.start } else { sending_since }, span.end);
+            let since = if is_interrupted { span.start } else { sending_since };
+            self.sending = (since, span.end);
         } else if is_interrupted && last_sent.since(sending_since) > span.lookback.times(2) {
             // The source had been sending for over two lookbacks, which counts as steady.
             self.record_gap(span.end);
@@ -173,7 +182,8 @@ impl Streak {
     }
 
     /// Adds a confirmed window's increases, and returns the number of failures since the last success
-    /// (FOLD-R11, FOLD-R12). The result is a range from the certain failures to the possible ones.
+    /// (FOLD-R11, FOLD-R12). The result is a range from the certain failures to the possible ones. A batch
+    /// holds the failures that were exported in one window.
     pub(super) fn count(
         &mut self,
         failures: &MergedIndicator,
@@ -182,13 +192,15 @@ impl Streak {
     ) -> MergeOutcome {
         let has_all_successes = !is_incomplete(successes);
         if successes.continuity.has_cut_off_sender {
-            // The totals of other senders cannot show what this one has lost.
-            self.doubt(span.start);
+            // A sender stopped without a final export, so it may have lost a success. The totals of other
+            // senders cannot show that.
+            self.record_possible_success(span.start);
         }
         self.add_successes(successes, span);
         self.add_failures(failures, successes, span);
         if has_all_successes {
-            self.compare_totals(Baseline::new(failures, successes, span.end), span);
+            let running_totals = Baseline::new(failures, successes, span.end);
+            self.compare_totals(running_totals, span);
         }
         self.join_old_batches(span);
         self.has_series |= matches!(failures.outcome, MergeOutcome::Value(_));
@@ -202,7 +214,7 @@ impl Streak {
         let due = || self.batches.iter().filter(|batch| batch.due <= span.end);
 
         // A gap in the data may hide a success, so only the failures after it are certain.
-        let after_gap = due().filter(|batch| Some(batch.began) >= self.gap_until);
+        let after_gap = due().filter(|batch| self.gap_until.is_none_or(|gap_end| batch.began >= gap_end));
         let certain = after_gap.map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
         let high = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
         let low = if has_all_successes { certain } else { Quantity::ZERO };
@@ -214,44 +226,54 @@ impl Streak {
         })
     }
 
-    /// Drops the failures that a success has certainly followed, and marks the others as only possible. Also
-    /// records a gap if successes may have been missed.
-    fn add_successes(&mut self, successes: &MergedIndicator, span: Span) {
-        // Reports stay incomplete for one lookback after a loss, so the loss lies at least that far back when they recover.
-        let lost_until = span.end.minus(span.lookback);
+    /// Records a gap if the counter of successes is incomplete in this window, or was in the windows before
+    /// it. After a loss of samples, reports stay incomplete for one lookback (the longest time for which a
+    /// value is held without a new sample).
+    fn record_missed_successes(&mut self, successes: &MergedIndicator, span: Span) {
+        let is_complete = !is_incomplete(successes);
         let incomplete_for = span.start.since(self.complete_until);
-        if !is_incomplete(successes) {
+        if is_complete {
             self.complete_until = span.end;
         }
-        if is_incomplete(successes) || incomplete_for.plus(span.length()) >= span.lookback {
-            self.record_gap(lost_until);
+        let was_incomplete_for_a_lookback = incomplete_for.plus(span.length()) >= span.lookback;
+        if !is_complete || was_incomplete_for_a_lookback {
+            // Once the reports are complete again, the loss lies at least one lookback back.
+            self.record_gap(span.end.minus(span.lookback));
         } else if incomplete_for > Millis::ZERO {
+            // The incomplete windows ended where this one starts.
             self.record_gap(span.start);
         }
+    }
+
+    /// Drops the failures that a success has certainly followed. If the window may have a success, the
+    /// remaining failures count as only possible. Also records a gap if successes may have been missed.
+    fn add_successes(&mut self, successes: &MergedIndicator, span: Span) {
+        self.record_missed_successes(successes, span);
 
         // The youngest increase is first. Failures that were exported before its period began preceded the
         // success.
         if let Some((age, _)) = successes.increases.first() {
-            let earliest = span.start_of(*age).plus(span.length());
-            self.batches.retain(|batch| batch.exported > earliest);
-            // The events of an earlier gap no longer matter.
-            if self.gap_until.is_some_and(|until| until <= earliest) {
+            let success_period_start = span.start_of(*age).plus(span.length());
+            self.batches.retain(|batch| batch.exported > success_period_start);
+            // The events of an earlier gap no longer matter, so drop the totals from before it.
+            if self.gap_until.is_some_and(|until| until <= success_period_start) {
                 self.baseline = None;
             }
         }
         if may_have_risen(successes) {
             self.batches.iter_mut().for_each(|batch| batch.certain = Quantity::ZERO);
             // The period of the sender's next export starts in this window, after the success.
-            self.doubt(span.start);
+            self.record_possible_success(span.start);
         }
     }
 
     /// Stores the window's failures as a batch. They are certain only if no success can have followed them.
     fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
-        if let Some(interval) =
-            failures.interval.max(successes.interval).filter(|known| *known > Millis::ZERO)
-        {
-            self.interval = interval.min(span.lookback);
+        // Zero means that the export interval is unknown.
+        let longest_interval =
+            failures.interval.unwrap_or_default().max(successes.interval.unwrap_or_default());
+        if longest_interval > Millis::ZERO {
+            self.interval = longest_interval.min(span.lookback);
         }
         let MergeOutcome::Value(total) = failures.outcome else { return };
         let has_success = may_have_risen(successes);
@@ -265,6 +287,7 @@ impl Streak {
         };
         for (age, increase) in &failures.increases {
             let began = span.start_of(*age);
+            // These failures must not be counted again from the running totals after a gap.
             if let Some(baseline) = &mut self.baseline {
                 baseline.add_counted_failures(*increase);
             }
@@ -273,7 +296,8 @@ impl Streak {
             if began >= self.reset_at.minus(span.lookback) {
                 batch.possible = batch.possible.plus(*increase);
             }
-            if began >= self.doubt_until && !has_success {
+            let is_after_any_success = began >= self.doubt_until && !has_success;
+            if is_after_any_success {
                 batch.certain = batch.certain.plus(*increase);
                 batch.began = began;
             }
@@ -282,15 +306,17 @@ impl Streak {
         // Failures of unknown age are only possible. They are ignored beside a success, or every healthy
         // target would be suspect.
         if !total.is_unbounded() && !has_success {
-            batch.possible = batch.possible.plus(total.high.minus(total.low));
+            let of_unknown_age = total.high.minus(total.low);
+            batch.possible = batch.possible.plus(of_unknown_age);
         }
         if batch.possible > Quantity::ZERO && span.end > self.reset_at {
             self.batches.push(batch);
         }
     }
 
-    /// Ends a gap once every sender has had the time to export again, and keeps the running totals for the
-    /// next gap. `now` holds the current totals, if they are known.
+    /// Ends a gap in the data once every sender has had the time to export again, and adds the events that
+    /// the counters' running totals show for it. Then stores the totals for the next gap. `now` holds the
+    /// current totals, if they are known.
     fn compare_totals(&mut self, now: Option<Baseline>, span: Span) {
         if let Some(gap_until) = self.gap_until {
             if span.end.since(gap_until) < span.lookback {
@@ -300,27 +326,34 @@ impl Streak {
             match self.baseline.take().zip(now) {
                 Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
                 // Without totals from both sides, the gap may hide a success.
-                None => self.doubt(gap_until),
+                None => self.record_possible_success(gap_until),
             }
         }
-        // Prefer totals that have series. Those of an unreachable sender end, but return with their totals.
-        let earlier = self.baseline.filter(|before| before.has_series());
-        self.baseline = now.filter(|now| now.has_series()).or(earlier).or(now);
+        // Keep earlier totals rather than ones without any series. The series of an unreachable sender
+        // disappear, but return with their totals.
+        let loses_all_series =
+            self.baseline.is_some_and(Baseline::has_series) && !now.is_some_and(Baseline::has_series);
+        if !loses_all_series {
+            self.baseline = now;
+        }
     }
 
     /// Adds the events that the running totals show for the gap from `since` to `until` (FOLD-R12).
     fn add_gap(&mut self, missed: GapContents, since: UnixMillis, until: UnixMillis, span: Span) {
         // A success in the gap ends the failures before it. Even a possible one makes them uncertain.
-        if missed.has_success == Some(true) {
-            self.batches.retain(|batch| batch.exported > since);
-        }
-        if missed.has_success != Some(false) {
-            self.doubt(until);
+        match missed.has_success {
+            Some(true) => {
+                self.batches.retain(|batch| batch.exported > since);
+                self.record_possible_success(until);
+            }
+            None => self.record_possible_success(until),
+            Some(false) => {}
         }
         // Add the missed failures, unless the count was reset during the gap.
         if missed.failures > Quantity::ZERO && since >= self.reset_at {
             // The first export in the gap may cover up to one lookback before it.
             let began = since.minus(span.lookback);
+            // They are certain if they lie within the gap, and no success can have followed them.
             let is_certain = missed.are_failures_dated && began >= self.doubt_until;
             let certain = if is_certain { missed.failures } else { Quantity::ZERO };
             self.batches.push(Batch {
@@ -333,7 +366,8 @@ impl Streak {
         }
     }
 
-    /// Merges the batches that are older than one lookback into one, which bounds the size of the state.
+    /// Merges the batches of failures that were exported more than one lookback ago into one, which bounds
+    /// the size of the state. A lookback is the longest time for which a value is held without a new sample.
     fn join_old_batches(&mut self, span: Span) {
         while let [first, second, ..] = self.batches[..]
             && second.exported.plus(span.lookback) < span.end

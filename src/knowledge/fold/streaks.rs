@@ -57,14 +57,13 @@ impl Streaks {
                 let successes = read(&failing.successes, &failing.success_filter);
                 let streak = self.0.entry(index).or_insert_with(|| Streak::new(span));
                 streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
+                // A group is the template instances that share a pause quota. Other policies get the empty
+                // name.
                 let group = pause_group(policy, genesis).unwrap_or_default();
                 let is_at_cap = input.pauses.get(&group).is_some_and(|quota| quota.is_used_up());
                 // At the pause quota, a resume lowers the count to one below the threshold.
-                streak.follow_cap(
-                    is_at_cap,
-                    resumed_groups.contains(&group),
-                    failing.threshold().minus(Quantity::ONE),
-                );
+                let below_threshold = failing.threshold().minus(Quantity::ONE);
+                streak.follow_cap(is_at_cap, resumed_groups.contains(&group), below_threshold);
                 if let Some(source) = &failing.successes.selector.source {
                     streak.follow_source((input.is_sending)(source), span);
                 }
@@ -103,13 +102,19 @@ impl Streaks {
     /// changed (FOLD-F1).
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let old = std::mem::take(&mut self.0);
-        let known = BTreeMap::from_iter(
-            old.iter().filter_map(|(index, streak)| Some((identity(before.get(*index)?)?, streak))),
-        );
-        let policies = genesis.policies.iter().enumerate();
-        self.0 = policies
-            .filter_map(|(index, policy)| Some((index, Streak::clone(known.get(&identity(policy)?)?))))
-            .collect();
+        let mut by_identity = BTreeMap::new();
+        for (index, streak) in &old {
+            if let Some(key) = before.get(*index).and_then(identity) {
+                by_identity.insert(key, streak);
+            }
+        }
+        for (index, policy) in genesis.policies.iter().enumerate() {
+            if let Some(key) = identity(policy)
+                && let Some(&streak) = by_identity.get(&key)
+            {
+                self.0.insert(index, streak.clone());
+            }
+        }
     }
 
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {

@@ -107,18 +107,25 @@ impl TargetControls {
         cycle: CycleNumber,
         is_returning: bool,
     ) {
-        let former =
-            std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::for_new_target(target, rules) });
-        if is_returning {
-            let initial_key = target.agent.id();
-            let (initial, others): (Vec<_>, Vec<_>) =
-                former.agents.into_iter().partition(|(id, _)| *id == initial_key);
-            // Old counters prevent replays of receipts. Only the initial key is bound, and it is kept even at
-            // the limit.
-            let kept = initial.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
-            self.agents.extend(
-                kept.map(|(id, agent)| (id, Box::new(AgentKey { bound: id == initial_key, ..*agent }))),
-            );
+        let former_keys = std::mem::take(&mut self.agents);
+        *self = Self::for_new_target(target, rules);
+        self.resumed_in_cycle = cycle;
+        if !is_returning {
+            return;
+        }
+
+        // Old counters prevent replays of receipts. Only the initial key is bound, and one slot is reserved
+        // for it.
+        let initial_key = target.agent.id();
+        let mut free_slots = MAX_KEYS_EVER_BOUND - 1;
+        for (id, mut agent) in former_keys {
+            agent.bound = id == initial_key;
+            if agent.bound {
+                self.agents.insert(id, agent);
+            } else if free_slots > 0 {
+                free_slots -= 1;
+                self.agents.insert(id, agent);
+            }
         }
     }
 
@@ -195,7 +202,8 @@ impl TargetControls {
             keys.contains(&agent.key) || (has_capacity && agent.counter > 0)
         });
         for key in keys {
-            self.bind(*key, None);
+            let replaces = None;
+            self.bind(*key, replaces);
         }
     }
 
@@ -311,11 +319,17 @@ impl TargetControls {
         let old =
             self.stop_details.remove(&by).or_else(|| self.stops.contains_key(&by).then(StopDetails::default));
         // FOLD-O26: the stop that ends later decides, and one without an end lasts longest.
+        let ends_later = |one: &StopDetails, other: &StopDetails| match (one.until, other.until) {
+            (_, None) => false,
+            (None, Some(_)) => true,
+            (Some(one), Some(other)) => one > other,
+        };
         let (longer, shorter) = match old {
-            Some(old) if new.until.is_some_and(|new| old.until.is_none_or(|old| old > new)) => (old, new),
+            Some(old) if ends_later(&old, &new) => (old, new),
             old => (new, old.unwrap_or_default()),
         };
         let details = StopDetails { reason: longer.reason.or(shorter.reason), ..longer };
+        // Empty details are not stored.
         if details != StopDetails::default() {
             self.stop_details.insert(by, details);
         }
@@ -443,8 +457,9 @@ impl AgentKey {
         (counter > 0 && self.replay_window & bit == 0).then_some(ReceiptOrder::Late)
     }
 
-    /// Marks a receipt's counter as used in the replay window. Returns `None` if it is already used or too
-    /// old.
+    /// Marks a receipt's counter as used, and returns whether it is the newest or a late one. Returns `None`
+    /// if it is already used or too old. The replay window has a bit for each of the 64 counters below the
+    /// newest.
     fn consume_counter(&mut self, counter: u64) -> Option<ReceiptOrder> {
         let order = self.classify_counter(counter)?;
         match order {

@@ -217,6 +217,7 @@ impl TargetTable {
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
+        // This maps an index in `before` to the policy's new index, if the policy is exactly the same.
         let unchanged_index = |index: usize| {
             let policy = before.get(index)?;
             genesis.policy_index(&policy.name).filter(|index| genesis.policies[*index] == *policy)
@@ -234,11 +235,15 @@ impl TargetTable {
             let index = genesis.policy_index(&old.name)?;
             is_same_but_for_timing(old, &genesis.policies[index], genesis.rules).then_some(index)
         };
-        let retimed_digests: BTreeMap<Digest, Digest> = (0..before.len())
-            .filter(|index| !is_unchanged(&before[*index].name))
-            .filter_map(|index| Some((&before[index], &genesis.policies[retimed_index(index)?])))
-            .map(|(old, new)| (Digest::of_value(old), Digest::of_value(new)))
-            .collect();
+        let mut retimed_digests = BTreeMap::new();
+        for (old_index, old) in before.iter().enumerate() {
+            if !is_unchanged(&old.name)
+                && let Some(new_index) = retimed_index(old_index)
+            {
+                retimed_digests.insert(Digest::of_value(old), Digest::of_value(&genesis.policies[new_index]));
+            }
+        }
+
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(failed) = &mut record.state.failed {

@@ -84,7 +84,8 @@ impl TargetView {
         let follows_withdrawal = self.withdrawn == Some(observation.seq);
         let differs = match observation.found {
             TargetReadResult::Unreadable => !was_unreadable,
-            // The agent reports no state. That settles a withdrawal only for a target that has none.
+            // The agent serves the target, but reports no state. That settles a withdrawal only for a target
+            // without a lasting state, such as a notice.
             TargetReadResult::Served => {
                 was_unreadable || (follows_withdrawal && !kind.initial_state().is_persistent())
             }

@@ -136,13 +136,16 @@ impl OpenWindows {
             // FOLD-W3: a report that was signed this early cannot cover the whole window.
             return Err(ReportRefusal::OutsideOpenWindows);
         }
-        let mut own_windows = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
-        if own_windows.clone().any(|(reported, _)| *reported == window) {
+        let own_windows = || {
+            let with_own_report = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
+            with_own_report.map(|(window, _)| *window)
+        };
+        if own_windows().any(|reported| reported == window) {
             return Err(ReportRefusal::Duplicate); // FOLD-W4
         }
-        let count = own_windows.clone().count();
-        if let Some((&oldest, _)) = own_windows.next()
-            && count >= MAX_OPEN_WINDOWS
+        let oldest = own_windows().next();
+        if own_windows().count() >= MAX_OPEN_WINDOWS
+            && let Some(oldest) = oldest
         {
             if window < oldest {
                 // FOLD-W5: only a replica's newest reports are kept.
@@ -213,14 +216,13 @@ impl OpenWindows {
         };
         let still_open = self.reported.split_off(&last_closing.next());
         let closing = std::mem::replace(&mut self.reported, still_open);
-        let closings = closing.into_iter().map(|(window, reports)| {
+        let mut closings = Vec::with_capacity(closing.len());
+        for (window, reports) in closing {
             // FOLD-W8: the windows without reports before this one close with it, as one gap.
-            let before = window.index().checked_sub(1).map(WindowIndex::new);
-            let gap = before.filter(|before| oldest_open <= *before).map(|before| (oldest_open, before));
+            let gap = (oldest_open < window).then(|| (oldest_open, WindowIndex::new(window.index() - 1)));
+            closings.push(ClosingWindow { gap, window, reports });
             oldest_open = window.next();
-            ClosingWindow { gap, window, reports }
-        });
-        let closings = closings.collect();
+        }
         self.next = Some(last_closing.next());
         closings
     }
@@ -277,16 +279,13 @@ impl OpenWindows {
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> bool {
-        let own_time = agreed.replica_time(replica).max(Some(reported));
+        let own_time = agreed.replica_time(replica).map_or(reported, |logged| logged.max(reported));
         self.reported.iter().any(|(window, reports)| {
             let closes_at = quorum_close_time(*window, parameters);
             let has_only_quorum = (size.quorum()..size.replicas()).contains(&reports.len());
             // A tick helps only if the replica's clock has reached the closing time and its signed times have
             // not.
-            has_only_quorum
-                && clock >= closes_at
-                && !agreed.has_passed(closes_at)
-                && own_time < Some(closes_at)
+            has_only_quorum && clock >= closes_at && !agreed.has_passed(closes_at) && own_time < closes_at
         })
     }
 
@@ -411,7 +410,8 @@ pub(super) fn awaited_series(reports: &ReportsByReplica, rules: Rules) -> Vec<Aw
 }
 
 /// Returns whether too few reports contain all of a selector's series to compute their sum (MERGE-14 and
-/// MERGE-17). Applies only under rules 3.
+/// MERGE-17). Applies only under rules 3. `awaited` has, for each report, the active series that did not
+/// export in this window.
 pub(super) fn is_sum_incomplete(
     selector: &Selector,
     reports: &ReportsByReplica,
@@ -424,11 +424,13 @@ pub(super) fn is_sum_incomplete(
         MissedSamples::Nothing => true,
         MissedSamples::Anything => false,
         MissedSamples::Of(MissedSources { unheard, .. }) => {
-            // `unheard` has the sources whose samples may still be in flight. A bitmap counts as including
-            // every source until it is resolved, which is slow and so is done last.
-            !unheard.includes(source)
-                || (matches!(unheard, UnconfirmedSources::Marked { .. })
-                    && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source))
+            // `unheard` has the sources whose samples may still be in flight.
+            if !unheard.includes(source) {
+                return true;
+            }
+            // In its bitmap form, it includes every source until it is resolved, which is slow.
+            let is_bitmap = matches!(unheard, UnconfirmedSources::Marked { .. });
+            is_bitmap && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source)
         }
     };
     let complete_reports = reports

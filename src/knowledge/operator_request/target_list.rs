@@ -110,19 +110,20 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// Applies the change like [`Self::apply_to`]. If the rules allow it, new targets first reuse the indexes
-    /// of removed targets (FOLD-F8).
+    /// Applies the change and returns the resulting targets, or a message if it removes an unknown target or
+    /// alters a field that cannot change. Existing targets keep their indexes. New ones are appended, but if
+    /// the rules allow it, they first reuse the indexes of removed targets (FOLD-F8).
     pub fn apply_with_rules(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let mut wanted = self.apply_to(in_force)?;
         if rules.reuses_target_slots() {
             let mut new = wanted.split_off(in_force.len()).into_iter();
             // A slot that this change vacates is not reused yet: the fold still has to settle its target's
             // plan.
-            let vacant = wanted.iter_mut().zip(in_force).filter(|(slot, before)| {
-                slot.kind == TargetKind::Removed && before.kind == TargetKind::Removed
-            });
-            for ((slot, _), target) in vacant.zip(&mut new) {
-                *slot = target;
+            for (slot, before) in wanted.iter_mut().zip(in_force) {
+                let is_vacant = slot.kind == TargetKind::Removed && before.kind == TargetKind::Removed;
+                if is_vacant && let Some(target) = new.next() {
+                    *slot = target;
+                }
             }
             wanted.extend(new);
         }
@@ -148,17 +149,18 @@ impl TargetList {
         replaced
     }
 
-    /// Returns the owners whose operators must sign the change.
+    /// Returns the owners whose operators must sign the change: `of_narrower` for targets whose limits only
+    /// tighten, and `of_wider` for the other changed targets.
     #[must_use]
     pub fn required_owners(&self, in_force: &[Target]) -> RequiredOwners {
         let mut required = RequiredOwners::default();
         for (before, target) in self.pair_with_current(in_force) {
-            let is_present = |target: &Target| target.kind != TargetKind::Removed;
+            let current = before.filter(|before| before.kind != TargetKind::Removed);
             // A removal needs the target's current owner, regardless of the owner named in the request.
-            let owner = &before.filter(|before| is_present(before)).unwrap_or(target).owner;
-            let before = before.filter(|before| is_present(before) && is_present(target));
+            let owner = &current.unwrap_or(target).owner;
             // Adding or removing a target never counts as tightening its limits.
-            let is_narrower = before.is_some_and(|before| is_at_least_as_strict(target, before));
+            let is_narrower = target.kind != TargetKind::Removed
+                && current.is_some_and(|current| is_at_least_as_strict(target, current));
             let owners = if is_narrower { &mut required.of_narrower } else { &mut required.of_wider };
             owners.insert(owner.clone());
         }

@@ -259,6 +259,8 @@ impl TargetFacts<'_> {
             "the target has used up its `plans_per_hour`",
             state.hourly_limit_end(target.plans_per_hour, genesis.rules),
         )?;
+
+        // The cooldown runs from the last plan or the last manual change, whichever makes it end later.
         let manual_cooldown_end = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
         let last_plan_at = state.recent_plans.iter().map(|plan| plan.at).max();
         let cooldown = state.cooldown_with_jitter(target.cooldown, genesis.parameters.window, &target.id);

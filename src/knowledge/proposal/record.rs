@@ -155,20 +155,22 @@ impl Proposal {
 
     /// Returns how many more approvals are needed, and the owner whose approval is still required.
     pub(crate) fn shortfall<'a>(&self, approvers: impl Iterator<Item = &'a Party>) -> (u32, Option<&str>) {
-        // An entry identifies an operator by its key, or an owner if each owner counts once.
-        let mut counted = BTreeSet::new();
         let mut missing_owner = self.required_owner.as_ref();
         // The required owner has taken part if the author or any approver acts for it.
         missing_owner.take_if(|owner| self.author.owner.as_ref() == Some(owner));
+        let mut approving_keys = BTreeSet::new();
+        let mut other_owners = BTreeSet::new();
         for Party { owner, keyid, .. } in approvers.filter(|party| party.keyid != self.author.keyid) {
             missing_owner.take_if(|missing| owner.as_ref() == Some(missing));
-            if !self.needs_other_owners {
-                counted.insert((None, *keyid));
-            } else if *owner != self.author.owner {
-                counted.insert((owner.as_ref(), KeyId::ZERO));
+            approving_keys.insert(keyid);
+            if *owner != self.author.owner {
+                other_owners.insert(owner);
             }
         }
-        let count = u32::try_from(counted.len()).unwrap_or(u32::MAX);
+
+        // If approvals must come from other owners, each of those counts once. Otherwise each operator does.
+        let count = if self.needs_other_owners { other_owners.len() } else { approving_keys.len() };
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
         (self.approvals_needed.saturating_sub(count), missing_owner.map(String::as_str))
     }
 

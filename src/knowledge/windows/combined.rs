@@ -53,8 +53,9 @@ pub(crate) struct Continuity {
     pub(crate) has_cut_off_sender: bool,
 }
 
-/// Returns the series in the form of rules 4. A summary of the earlier form counts as one sender's export.
-/// Returns `None` for an entry that only marks series as awaited or incomplete.
+/// Converts a series summary into the form that rules 4 use. A summary of the earlier form counts as one
+/// sender's export in this window. Returns `None` for an entry that only marks series as not yet exported or
+/// as incomplete.
 pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSeries>> {
     let growth = |increase, values| {
         CombinedValue::Growth(Box::new(CombinedGrowth {
@@ -92,7 +93,10 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
     }))
 }
 
-/// Reads an indicator from the series that match it. `is_complete` is false if the replica may lack samples.
+/// Reads an indicator from one report's series that match it. The reading has no value if none of the series
+/// is fresh enough, and only a one-sided bound if samples may be missing. `is_complete` is false if the
+/// replica may lack samples. From freshest to stalest, a series is sampled in this window, carried from an
+/// earlier one, overdue, or unreachable for Prometheus.
 pub(super) fn read(
     indicator: &Indicator,
     query: Query,
@@ -133,16 +137,13 @@ pub(super) fn read(
     let is_exact = is_complete && series.len() == count_with_unreachable;
     let mut increases = BTreeMap::new();
 
-    // Sum the increases by age. Only the freshest series count, and unreachable ones, which widen the range.
+    // For a window's own increases, only the freshest series count, and unreachable ones, which widen the
+    // range.
     if is_counted_once && query.increases == IncreaseMode::InWindow {
         series.retain(|series| {
             Some(series.freshness) == best_freshness || series.freshness <= Freshness::Unreachable
         });
-        let dated = series.iter().filter_map(|series| growth_of(series)).flat_map(|growth| &growth.increases);
-        for (age, increase) in dated.filter(|(age, _)| age.windows().is_some()) {
-            let sum: &mut Quantity = increases.entry(*age).or_default();
-            *sum = sum.plus(*increase);
-        }
+        increases = sum_increases_by_age(&series);
     }
     let value = combine(indicator, query, &series);
     let value = if is_exact { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
@@ -164,8 +165,21 @@ fn is_pooled(indicator: &Indicator) -> bool {
         && (indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some())
 }
 
+/// Sums the series' increases by the age of the period that they cover. Increases of unknown age are left
+/// out.
+fn sum_increases_by_age(series: &[&CombinedSeries]) -> BTreeMap<IncreaseAge, Quantity> {
+    let mut sums = BTreeMap::new();
+    let increases = series.iter().filter_map(|series| growth_of(series)).flat_map(|growth| &growth.increases);
+    for (age, increase) in increases.filter(|(age, _)| age.windows().is_some()) {
+        let sum: &mut Quantity = sums.entry(*age).or_default();
+        *sum = sum.plus(*increase);
+    }
+    sums
+}
+
 /// Returns the one-sided bound that a value gives if samples may be missing, or `None` if it gives none
-/// (READ-2).
+/// (READ-2). A level is a gauge or an up-down counter, and it is partial if it may lack some of its own
+/// samples.
 fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) -> Option<Interval> {
     let is_gauge = |series: &&CombinedSeries| match series.value {
         CombinedValue::Level(level) => !matches!(level.doubt, LevelDoubt::Sum { .. }),
@@ -226,9 +240,11 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         median: join(one.median, other.median),
         high: join(one.high, other.high),
     };
-    let certain = certain.filter_map(value).reduce(join_intervals);
-    let has_certain = certain.is_some();
-    let total = certain.into_iter().chain(overdue).reduce(|so_far, next| {
+    let certain_total = certain.filter_map(value).reduce(join_intervals);
+    let has_certain = certain_total.is_some();
+
+    // Add the overdue series one by one. `hull` is the smallest range that covers both of its arguments.
+    let total = certain_total.into_iter().chain(overdue).reduce(|so_far, next| {
         let with_or_without = hull(join_intervals(so_far, next), so_far);
         // If all series are overdue, any one of them may be the only one left.
         if has_certain { with_or_without } else { hull(with_or_without, next) }
@@ -254,7 +270,9 @@ fn combine_pooled(statistic: Statistic, query: Query, series: &[&CombinedSeries]
 
     // The mean or quantile of a union lies between those of its parts.
     let overdue_values = overdue.clone().filter_map(|series| series_value(series, statistic, query));
-    let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue_values).reduce(hull)?;
+    let doubtful_count = 0;
+    let of_certain = pool(statistic, certain.clone(), doubtful_count);
+    let widest = of_certain.into_iter().chain(overdue_values).reduce(hull)?;
 
     // However extreme the overdue values are, a few of them cannot move a quantile far.
     let overdue_count = overdue
@@ -266,12 +284,16 @@ fn combine_pooled(statistic: Statistic, query: Query, series: &[&CombinedSeries]
     } else {
         widest
     };
+
+    // The result lies in both ranges, so intersect them.
     let low = widest.low.max(limit.low);
     let high = widest.high.min(limit.high).max(low);
     Some(Interval { low, median: widest.median.clamp(low, high), high })
 }
 
-/// Returns the part of a sum that may be counted under both the old and the new name of a series (READ-6).
+/// Returns the part of a sum that may be counted twice, under both the old and the new name of a series
+/// (READ-6). A series `MayBeReplaced` if it has had no sample since a `New` series of its metric began. A
+/// `FurtherRelease` is a third software release that sends the same gauge.
 fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) -> Quantity {
     let largest_first = |turnover| {
         let marked = series.iter().filter(|series| series.turnover == turnover);
@@ -281,17 +303,23 @@ fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) 
         values
     };
     let mut replaced_values = largest_first(Turnover::MayBeReplaced);
-    let replaced_count = replaced_values.len();
-    // Pair the n-th largest new series with the n-th largest one that it may have replaced.
-    let new = largest_first(Turnover::New).into_iter().zip(0..replaced_count);
-    // It is unknown which gauge a further release repeats, so it is compared with the largest.
-    let further = if replaced_count > 0 { largest_first(Turnover::FurtherRelease) } else { Vec::new() };
-    let further = further.into_iter().map(|value| (value, 0));
+    if replaced_values.is_empty() {
+        return Quantity::ZERO;
+    }
     let mut doubled = Quantity::ZERO;
-    for (value, index) in new.chain(further) {
-        // Only the larger value of a pair is certain, so the smaller one may be counted twice.
-        doubled = doubled.plus(value.min(replaced_values[index]).max(Quantity::ZERO));
-        replaced_values[index] = replaced_values[index].max(value);
+    // Only the larger value of a pair is certain, so the smaller one may be counted twice.
+    let mut count_pair = |replaced: &mut Quantity, value: Quantity| {
+        doubled = doubled.plus(value.min(*replaced).max(Quantity::ZERO));
+        *replaced = (*replaced).max(value);
+    };
+
+    // Pair the n-th largest new series with the n-th largest one that it may have replaced.
+    for (replaced, value) in replaced_values.iter_mut().zip(largest_first(Turnover::New)) {
+        count_pair(replaced, value);
+    }
+    // It is unknown which gauge a further release repeats, so it is paired with the largest.
+    for value in largest_first(Turnover::FurtherRelease) {
+        count_pair(&mut replaced_values[0], value);
     }
     doubled
 }
@@ -319,10 +347,15 @@ fn has_statistic(series: &CombinedSeries, statistic: Statistic) -> bool {
     }
 }
 
-/// Returns a statistic of one series, or `None` if the series has no such statistic.
+/// Returns a statistic of one series, or `None` if the series has no such statistic. The range is widened by
+/// the series' doubt: what it has from senders that may have ended.
 pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query: Query) -> Option<Interval> {
-    // A gauge's minimum and maximum widen to the last values of senders that may have ended.
+    let widen = |value, level| {
+        let samples = 1;
+        with_doubt(value, level, samples)
+    };
     match (&series.value, statistic) {
+        // A gauge's minimum and maximum widen to the last values of senders that may have ended.
         (
             CombinedValue::Level(level @ CombinedLevel { doubt: LevelDoubt::Gauge { min, .. }, .. }),
             Statistic::Min,
@@ -331,9 +364,9 @@ pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query:
             CombinedValue::Level(level @ CombinedLevel { doubt: LevelDoubt::Gauge { max, .. }, .. }),
             Statistic::Max,
         ) => Some(Interval { high: level.max.max(*max), ..Interval::point(level.max) }),
-        (CombinedValue::Level(level), Statistic::Last) => Some(with_doubt(level.last, level, 1)),
-        (CombinedValue::Level(level), Statistic::Min) => Some(with_doubt(level.min, level, 1)),
-        (CombinedValue::Level(level), Statistic::Max) => Some(with_doubt(level.max, level, 1)),
+        (CombinedValue::Level(level), Statistic::Last) => Some(widen(level.last, level)),
+        (CombinedValue::Level(level), Statistic::Min) => Some(widen(level.min, level)),
+        (CombinedValue::Level(level), Statistic::Max) => Some(widen(level.max, level)),
         (CombinedValue::Unchanged, Statistic::Increase) => Some(ZERO),
         // An unreachable sender may rise in each window as it did in its last.
         (CombinedValue::Growth(growth), Statistic::Increase)
@@ -343,7 +376,8 @@ pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query:
         }
         (CombinedValue::Growth(growth), Statistic::Increase) => Some(increase(growth, query)),
         (_, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            pool(statistic, std::iter::once(series), 0)
+            let doubtful_count = 0;
+            pool(statistic, std::iter::once(series), doubtful_count)
         }
         (CombinedValue::Level(_), Statistic::Increase)
         | (
@@ -360,7 +394,8 @@ fn with_doubt(value: Quantity, level: &CombinedLevel, count: u64) -> Interval {
     Interval { low: value.minus(scaled(fall)), median: value, high: value.plus(scaled(rise)) }
 }
 
-/// Returns a counter's increase in the way that the query asks for.
+/// Returns a counter's increase in the way that the query asks for: that of each sender's newest export, that
+/// of this window, or that of `query.period` at the current rate, as a count or in seconds.
 fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     let range = |certain: Quantity, possible: Quantity| Interval {
         high: certain.plus(possible.max(Quantity::ZERO)),
@@ -368,7 +403,8 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     };
     let at_rate = |increase| {
         let value = Interval::point(increase);
-        // A counter's total would be a valid bound, but a model would learn from it for hours.
+        // If the rate of some sender is unknown, the value is only a lower bound. That counter's total would
+        // be a valid bound, but a model would learn from it for hours.
         if growth.lacks_rates { value.without_upper_bound() } else { value }
     };
     match query.increases {
@@ -391,8 +427,20 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     }
 }
 
+/// Returns the mean of `count` values with this `sum`, widened for the case that there are as many as
+/// `max_count`. OTLP allows a sum only for values that are not negative, so the others at most dilute the
+/// mean.
+fn diluted_mean(sum: Interval, count: u64, max_count: u64) -> Option<Interval> {
+    Some(Interval {
+        low: sum.low.divided_by(max_count)?.min(sum.low.divided_by(count)?),
+        median: sum.median.divided_by(count)?,
+        high: sum.high.divided_by(count)?,
+    })
+}
+
 /// Returns the mean or a quantile of the values of all these series together. `doubtful` is the number of
-/// further values that may or may not belong to them, which widens the range.
+/// further values that may or may not belong to them, which widens the range. Each histogram may add more of
+/// them. Returns `None` if there are no values at all.
 fn pool<'a>(
     statistic: Statistic,
     series: impl Iterator<Item = &'a CombinedSeries>,
@@ -424,9 +472,10 @@ fn pool<'a>(
         doubtful = doubtful.saturating_add(values.doubtful_count);
         if let Some(thousandths) = statistic.quantile() {
             if values.doubtful_count > 0 {
-                doubtful_high = doubtful_high
-                    .zip(values.doubtful_quantile(thousandths))
-                    .map(|(one, other)| one.max(other));
+                doubtful_high = match (doubtful_high, values.doubtful_quantile(thousandths)) {
+                    (Some(so_far), Some(own)) => Some(so_far.max(own)),
+                    (None, _) | (_, None) => None,
+                };
             }
             buckets = buckets.merge(&values.buckets);
         }
@@ -447,17 +496,14 @@ fn pool<'a>(
         Some(thousandths) => {
             let (low, high) = buckets.quantile_range(thousandths, count_with_doubtful)?;
             // The quantile of a union is at most the highest of its parts.
-            let of_parts = doubtful_high.zip(buckets.quantile_range(thousandths, count));
-            let limit = of_parts.map_or(high, |(doubtful, (_, certain))| doubtful.max(certain));
+            let limit = match (doubtful_high, buckets.quantile_range(thousandths, count)) {
+                (Some(doubtful_high), Some((_, certain_high))) => doubtful_high.max(certain_high),
+                (None, _) | (_, None) => high,
+            };
             Some(Interval::from_bounds(low, high.min(limit).max(low)))
         }
-        // OTLP allows a sum only for values that are not negative, so doubtful values at most dilute the mean.
         None => {
-            let mean = Interval {
-                low: sum.low.divided_by(count_with_doubtful)?.min(sum.low.divided_by(count)?),
-                median: sum.median.divided_by(count)?,
-                high: sum.high.divided_by(count)?,
-            };
+            let mean = diluted_mean(sum, count, count_with_doubtful)?;
             // Widen the range to the mean that includes the gauges' overdue senders.
             let with_overdue =
                 sum.median.plus(overdue_sum).divided_by(count.saturating_add(overdue_count))?;

@@ -204,8 +204,9 @@ impl<'a> CountedReports<'a> {
         self.merge_indicator(indicator, IncreaseMode::InWindow)
     }
 
-    /// Merges an indicator's value like [`Self::merge_in_window`]. `increases` selects which counter
-    /// increases are included. Only rules 1 to 3 use it.
+    /// Merges the reports' values of an indicator into a range, into `NoSamples` if most reports prove that
+    /// there were none, or else into `Unknown`. `increases` selects which counter increases are included.
+    /// Only rules 1 to 3 use it.
     pub(crate) fn merge_indicator(&self, indicator: &Indicator, increases: IncreaseMode) -> MergeOutcome {
         let mut values = Vec::with_capacity(self.counted);
         let mut without_samples = 0;
@@ -301,14 +302,16 @@ impl<'a> CountedReports<'a> {
         selector: &Selector,
     ) -> bool {
         // A series is rare if at most half of the reports have it.
-        let is_rare = |key: &SeriesKey, counts: fn(&SeriesSummary) -> bool| {
+        let is_rare = |key: &SeriesKey, is_counted: fn(&SeriesSummary) -> bool| {
             let holders =
-                self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(counts));
+                self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(is_counted));
             2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
         };
-        let has_rare_series =
-            indexed.matching_keys(selector).any(|key| is_rare(key, |series| !series.is_awaiting_sample()))
-                || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
+        let is_rarely_sampled = |key| is_rare(key, |series| !series.is_awaiting_sample());
+        let is_rarely_listed = |key| is_rare(key, |_| true);
+        // An awaited series is one that is still active, but did not export in this window.
+        let has_rare_series = indexed.matching_keys(selector).any(is_rarely_sampled)
+            || indexed.awaited_keys(selector).any(is_rarely_listed);
         let reports_source = || match &selector.source {
             Some(source) => has_source(&group.summary.series, source),
             None => !group.summary.series.is_empty(),
@@ -331,17 +334,15 @@ impl<'a> CountedReports<'a> {
         // Under rules 4, an expression reads each counter's newest export.
         let increases =
             if self.rules.tracks_senders() { IncreaseMode::Newest } else { IncreaseMode::InWindow };
-        let reports = (self.distinct.iter().zip(&self.indexed))
-            .filter(|(group, _)| {
-                selectors.iter().all(|selector| self.is_usable_for_selector(group, selector))
-            })
-            .map(|(group, indexed)| {
+        let mut reports = Vec::new();
+        for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
+            if selectors.iter().all(|selector| self.is_usable_for_selector(group, selector)) {
                 let median = |indicator: &&Indicator| {
                     indexed.indicator_value(indicator, increases).map(|value| value.median)
                 };
-                (indicators.iter().map(median).collect(), group.reports)
-            })
-            .collect();
+                reports.push((indicators.iter().map(median).collect(), group.reports));
+            }
+        }
         Some(PerReportValues { reports, one_honest: self.size.weak_quorum() })
     }
 
@@ -373,8 +374,10 @@ impl<'a> CountedReports<'a> {
             for cursor in &mut cursors {
                 let summary = cursor.take_if_next(key).filter(|summary| !summary.is_awaiting_sample());
                 let group = cursor.group;
+                if !self.is_usable_for_source(group.missed, source) {
+                    continue;
+                }
                 match summary {
-                    Some(_) | None if !self.is_usable_for_source(group.missed, source) => {}
                     // MERGE-14: a partial series gives only a bound, so it does not count.
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => summaries.push((summary, group.reports)),
@@ -439,13 +442,15 @@ impl<'a> CountedReports<'a> {
             Ordering::Less => {}
         }
 
-        // Trimming f values from each end must leave at least one. This is the position of the last among
-        // those.
-        let Some(last_after_trimming) = values.len().checked_sub(self.size.honest_majority_size()) else {
+        // The median is taken after trimming f values from each end, which must leave at least one.
+        if values.len() < self.size.honest_majority_size() {
             return MergeOutcome::Unknown; // MERGE-4
-        };
-        // MERGE-6: each missing report uses up one tolerated fault.
-        let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted));
+        }
+        let median_index = faults + (values.len() - self.size.honest_majority_size()) / 2; // MERGE-5
+
+        // MERGE-6: each missing report uses up one tolerated fault, so the range trims fewer values.
+        let missing = self.size.replicas().saturating_sub(counted);
+        let trimmed = faults.saturating_sub(missing);
         let highest = values.len() - 1 - trimmed;
 
         // The lower ends, the medians and the upper ends are each ranked separately.
@@ -455,7 +460,7 @@ impl<'a> CountedReports<'a> {
         };
         MergeOutcome::Value(Interval {
             low: nth(trimmed, |value| value.low),
-            median: nth(faults + last_after_trimming / 2, |value| value.median), // MERGE-5
+            median: nth(median_index, |value| value.median),
             high: nth(highest, |value| value.high),
         })
     }

@@ -45,7 +45,9 @@ pub(crate) struct AwaitedSeries<'a> {
 }
 
 impl<'a> AwaitedSeries<'a> {
-    /// Indexes the entries of a report that show which of its values may be incomplete.
+    /// Indexes the entries of a report that show which of its values may be incomplete: active series that
+    /// did not export in this window (awaited), metrics with series that were never received (unseen), series
+    /// that may lack samples, and overflow series, into which an SDK merges series above its limit.
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
         let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
         let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
@@ -80,13 +82,11 @@ impl<'a> AwaitedSeries<'a> {
     fn may_lack_senders(&self, selector: &Selector) -> bool {
         // An SDK's overflow series takes events from the other series of its metric. They are lost unless the
         // selector matches it too.
-        self.incomplete.as_ref().is_some_and(|(list, series)| {
-            list.covers(selector)
-                || series.matching_values(selector).next().is_some()
-                || self.has_overflow(selector, |key| {
-                    !selector_matches(Rules::OLDEST_WITH_SELECTION, selector, key)
-                })
-        })
+        let Some((list, single_series)) = &self.incomplete else { return false };
+        let is_unmatched = |key: &SeriesKey| !selector_matches(Rules::OLDEST_WITH_SELECTION, selector, key);
+        list.covers(selector)
+            || single_series.matching_values(selector).next().is_some()
+            || self.has_overflow(selector, is_unmatched)
     }
 
     /// Returns whether the selector's metric has a recent overflow series that `matters`.
@@ -185,7 +185,8 @@ impl<'a> IndexedReport<'a> {
     pub(super) fn read(&self, indicator: &Indicator, query: Query) -> ReportReading {
         let selector = &indicator.selector;
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
-        let is_small = matching.size_hint().1.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
+        let (_, max_candidates) = matching.size_hint();
+        let is_small = max_candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
         let compute = || {
             let mut matching = Vec::from_iter(matching);
             // A summary metric exports its quantiles as gauges with the same name, which would distort its
@@ -202,8 +203,8 @@ impl<'a> IndexedReport<'a> {
         self.readings.borrow_mut().entry((indicator.clone(), query)).or_insert_with(compute).clone()
     }
 
-    /// Like [`Self::read`], for only the series that the filter allows. It also returns their running totals,
-    /// which show later whether events were missed.
+    /// Reads an indicator under rules 4 from only the series that the filter allows. The reading also has
+    /// their running totals, if those are exact, which show later whether events were missed.
     pub(super) fn read_filtered(
         &self,
         indicator: &Indicator,
@@ -218,14 +219,14 @@ impl<'a> IndexedReport<'a> {
         let totals = Totals::sum(reachable.map(|series| series.totals));
         let is_unfiltered = *filter == LabelFilter::default();
         let reading = self.read_series(indicator, query, allowed, is_unfiltered);
-        let list = self.awaited.incomplete.as_ref();
+        let has_cut_off_sender =
+            self.awaited.incomplete.as_ref().is_some_and(|(list, _)| list.has_cut_off_sender(selector));
+        let any_key = |_: &SeriesKey| true;
         // Totals are useless if samples were lost, or if an overflow series has taken some of the events.
         let are_totals_exact =
-            totals.is_some() && reading.is_complete && !self.awaited.has_overflow(selector, |_| true);
-        let continuity = Continuity {
-            totals: if are_totals_exact { totals } else { None },
-            has_cut_off_sender: list.is_some_and(|(list, _)| list.has_cut_off_sender(selector)),
-        };
+            totals.is_some() && reading.is_complete && !self.awaited.has_overflow(selector, any_key);
+        let continuity =
+            Continuity { totals: if are_totals_exact { totals } else { None }, has_cut_off_sender };
         ReportReading { continuity, ..reading }
     }
 
@@ -241,8 +242,9 @@ impl<'a> IndexedReport<'a> {
     ) -> ReportReading {
         let selector = &indicator.selector;
         series.retain(|(key, _)| is_total || !is_overflow(key));
-        let is_complete =
-            self.proves_no_samples(selector) && (is_total || !self.awaited.has_overflow(selector, |_| true));
+        let any_key = |_: &SeriesKey| true;
+        let has_missed_nothing = self.proves_no_samples(selector);
+        let is_complete = has_missed_nothing && (is_total || !self.awaited.has_overflow(selector, any_key));
         let series =
             Vec::from_iter(series.into_iter().filter_map(|(_, summary)| combined::to_combined(summary)));
         combined::read(indicator, query, &series, is_complete)
@@ -254,6 +256,8 @@ impl<'a> IndexedReport<'a> {
         if self.rules.tracks_senders() {
             return self.read(indicator, Query::new(increases)).value;
         }
+
+        // The rest applies to rules 1 to 3.
         let Indicator { selector, statistic, .. } = indicator;
         let selected = self.series.matching_values(selector);
         let awaited = self.awaited.series.matching_values(selector);
@@ -272,13 +276,14 @@ impl<'a> IndexedReport<'a> {
                 value = combine_with_awaited(self.rules, indicator, &selected, &awaited)?;
             }
             // These values must cover every sender, so a series that was never received makes them a bound.
-            if uses_awaited || increases == IncreaseMode::Rate {
-                is_exact &= !self.awaited.may_have_unreceived_series(selector);
+            let needs_every_sender = uses_awaited || increases == IncreaseMode::Rate;
+            if needs_every_sender && self.awaited.may_have_unreceived_series(selector) {
+                is_exact = false;
             }
             Some(if is_exact { value } else { to_one_sided_interval(value, indicator) })
         };
-        let candidates = selected.clone().chain(awaited.clone()).size_hint().1;
-        if candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
+        let (_, max_candidates) = selected.clone().chain(awaited.clone()).size_hint();
+        if max_candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
             return compute();
         }
         *self.cache.borrow_mut().entry((indicator.clone(), increases)).or_insert_with(compute)

@@ -95,7 +95,8 @@ impl SeriesSelection {
             .iter()
             .flat_map(selector_index_terms)
             .for_each(|term| *term_counts.entry(term).or_default() += 1);
-        // Index each selector under its rarest term, so that a lookup finds few candidates.
+        // Index each selector under its rarest term, so that a lookup finds few candidates. A term is the
+        // hash of a metric's name, alone or with a source or one attribute.
         let rarest = selectors.iter().enumerate().filter_map(|(position, selector)| {
             Some((selector_index_terms(selector).min_by_key(|term| term_counts[term])?, position))
         });
@@ -211,7 +212,9 @@ impl TermIndex {
         Self(filed)
     }
 
-    /// Returns the entries of the selector's rarest term, or of the first one that has at most one entry.
+    /// Returns the index entries that may match the selector, as pairs of a term and a position. A match must
+    /// have all of the selector's terms (hashes of its metric, source and attributes), so the entries of its
+    /// rarest term are enough. The search stops at a term with at most one entry.
     fn candidates(&self, selector: &Selector) -> &[(u64, usize)] {
         // This avoids hashing the selector's terms.
         if self.0.is_empty() {
@@ -247,6 +250,8 @@ fn selector_index_terms(selector: &Selector) -> impl Iterator<Item = u64> {
     hash_index_terms(&selector.name, selector.source.as_ref(), selector.attributes.iter())
 }
 
+/// Returns the terms under which a series or a selector is indexed: the hash of its metric with each
+/// attribute, with its source, and alone.
 fn hash_index_terms<'a>(
     metric: &str,
     source: Option<&SourceId>,

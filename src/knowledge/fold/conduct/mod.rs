@@ -340,12 +340,14 @@ impl ConductState {
     }
 
     /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting changes to the
-    /// conduct state.
+    /// conduct state. A pattern is a kind of repeated misbehaviour, and an observer is a replica that reports
+    /// counts about its peers.
     pub(super) fn evaluate(&mut self, participation: &WindowParticipation) -> Vec<ConductFact> {
         let now = participation.now;
         let exempt = self.exempt_replicas();
         let mut facts = Vec::new();
-        let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
+        let elapsed = self.evaluated_at.map_or(Millis::ZERO, |before| now.since(before));
+        self.evaluated_at = Some(now);
         exempt_broken_links(&mut self.observers, self.size);
         let recent_observers = RecentObservers::new(&self.observers, self.size, &self.settings);
         for (replica, record) in self.size.indices().zip(&mut self.records) {
@@ -372,20 +374,21 @@ impl ConductState {
         facts
     }
 
+    /// Returns up to f replicas, those with the lowest `rank`. A replica whose rank is `None` is left out.
+    fn lowest_ranked(&self, rank: fn(&ReplicaRecord) -> Option<u64>) -> BTreeSet<ReplicaIndex> {
+        let ranked: BTreeSet<_> =
+            self.indexed_records().filter_map(|(replica, record)| Some((rank(record)?, replica))).collect();
+        ranked.into_iter().take(self.size.max_faults()).map(|(_, replica)| replica).collect()
+    }
+
     /// Recomputes the sanctions against each replica, such as quarantine, and appends an entry to `facts` for
     /// each change (COND-R1 to COND-R5).
     fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
         // COND-R2, COND-R3: at most f replicas can be faulty, so each sanction applies to at most f: those
         // with the lowest standing, and those that were quarantined first.
-        let lowest_ranked = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
-            let ranked: BTreeSet<_> = self
-                .indexed_records()
-                .filter_map(|(replica, record)| Some((rank(record)?, replica)))
-                .collect();
-            ranked.into_iter().take(self.size.max_faults()).map(|(_, replica)| replica).collect()
-        };
-        let distrusted = lowest_ranked(|record| record.is_distrusted().then(|| record.standing().into()));
-        let quarantined = lowest_ranked(|record| record.quarantined_since().map(UnixMillis::as_millis));
+        let distrusted =
+            self.lowest_ranked(|record| record.is_distrusted().then(|| record.standing().into()));
+        let quarantined = self.lowest_ranked(|record| record.quarantined_since().map(UnixMillis::as_millis));
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             let mut responses = record.penalties_from_own_record();
             if distrusted.contains(&replica) {
@@ -502,7 +505,8 @@ impl ConductState {
     }
 
     /// Records an operator's signature for a proposed action that has passed [`Self::check_operator_vote`],
-    /// and applies the action if it now has enough signatures (COND-M1).
+    /// and applies the action if it now has enough signatures (COND-M1). Returns the resulting events, or
+    /// none while signatures are missing.
     pub(super) fn record_operator_vote(
         &mut self,
         motion: &Motion,
@@ -522,8 +526,9 @@ impl ConductState {
                 let before = std::mem::replace(&mut self.settings, *settings);
                 facts.push(ConductFact::Settings { settings: *settings });
                 if before.respond != settings.respond {
-                    // COND-R6: clear these responses, so that they are announced again as enforced or as not
-                    // enforced.
+                    // COND-R6: the `respond` setting decides whether the sanctions that need the owners'
+                    // consent are enforced. Clear them, so that they are announced again with their new
+                    // status.
                     for record in &mut self.records {
                         record.responses.retain(|response| !response.needs_consent());
                     }
@@ -552,7 +557,7 @@ impl ConductState {
     }
 
     /// Ends the running drill if it has failed or completed (COND-D2). If no drill is running, counts down
-    /// the drill cooldown.
+    /// the drill cooldown. Returns the event about the drill's end, if it ended.
     fn update_drill(&mut self, participation: &WindowParticipation) -> Option<ConductFact> {
         let Some(DrillRecord { drill, began_ms, .. }) = self.drill() else {
             self.drill_cooldown = self.drill_cooldown.saturating_sub(1);
@@ -632,7 +637,8 @@ impl ConductState {
         self.motions.drop_signature(key);
     }
 
-    /// Carries the conduct state over to the next epoch (COND-G5).
+    /// Carries the conduct state over to the next epoch (COND-G5). Each key that stays keeps its record. What
+    /// replicas observed about their peers is cleared, and a running drill ends.
     pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
         let is_retired = |(index, key): &(ReplicaIndex, &PublicKey)| {
             after.committee.index_of(key).is_none() && before.operators.owner_of(*index).is_some()
@@ -647,10 +653,13 @@ impl ConductState {
             // A new key inherits the lowest standing among the keys that its owner retires, so that replacing
             // a key does not restore the standing.
             let owner = after.operators.owner_of(index);
-            match retired.iter().position(|former| before.operators.owner_of(*former) == owner) {
-                Some(position) => self.records[retired.remove(position).as_usize()].for_replacement_key(),
-                None => ReplicaRecord::default(),
-            }
+            let has_same_owner = |former: &ReplicaIndex| before.operators.owner_of(*former) == owner;
+            let Some(position) = retired.iter().position(has_same_owner) else {
+                return ReplicaRecord::default();
+            };
+            // Each retired key is inherited from only once.
+            let former = retired.remove(position);
+            self.records[former.as_usize()].for_replacement_key()
         };
         self.records = after.committee.iter().map(record_for).collect();
         self.size = after.committee.size();
@@ -663,6 +672,7 @@ impl ConductState {
         self.end_drill(DrillEnd::EpochEnded);
         self.drill_cooldown = 0;
         // Recompute the responses, because the new committee may tolerate fewer faults.
-        self.update_responses(&mut Vec::new());
+        let mut unreported_facts = Vec::new();
+        self.update_responses(&mut unreported_facts);
     }
 }

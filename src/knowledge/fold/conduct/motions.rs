@@ -20,14 +20,16 @@ pub(super) struct PendingOperatorVotes(BTreeMap<KeyId, (Motion, UnixMillis)>);
 
 impl PendingOperatorVotes {
     /// Records an operator's signature for a proposed action. Returns whether the action now has enough
-    /// signatures.
+    /// signatures. If it has, those signatures are used up.
     pub(super) fn record_signature(
         &mut self,
         motion: &Motion,
         request: &VerifiedOperatorRequest,
         operators: &Operators,
     ) -> bool {
-        self.0.insert(request.operator().key.id(), (motion.clone(), request.request().expires_at));
+        let signer = request.operator().key.id();
+        let expires_at = request.request().expires_at;
+        self.0.insert(signer, (motion.clone(), expires_at));
         let has_passed = self.count_signatures(motion, operators).missing == 0;
         if has_passed {
             self.discard_signatures(motion);

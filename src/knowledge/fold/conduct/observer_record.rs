@@ -88,9 +88,12 @@ impl ObserverRecord {
         let scaled_increases = increases
             .iter()
             .map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(INCIDENT_FIXED_POINT_SCALE)));
+        // Collecting adds up the counts of the same peer and counter.
         self.recent =
             self.recent.iter().chain(scaled_increases).filter(|(peer, ..)| is_counted(*peer)).collect();
         self.fresh_for = MAX_STATEMENT_AGE_WINDOWS;
+
+        // A link has changed if its peer is silent only before or only after this statement.
         let silent_now: BTreeSet<_> = self.silent_peers().collect();
         let link = |peer: &ReplicaIndex| ConductFact::Link {
             replica: observer,
@@ -115,12 +118,17 @@ impl ObserverRecord {
         if !peers.clone().any(is_received) {
             return;
         }
-        let updated_bits = |peer| {
+        // Each peer has one bit for each of the last two statements, set if that statement showed no message.
+        let mut silences = BTreeMap::new();
+        for peer in peers {
             let earlier_bits = self.silences.get(&peer).copied().unwrap_or(0);
             let newest_bit = u8::from(!is_received(peer));
-            (earlier_bits << 1 | newest_bit) & SILENT_PEER_BITMASK
-        };
-        self.silences = peers.map(|peer| (peer, updated_bits(peer))).filter(|(_, bits)| *bits != 0).collect();
+            let bits = (earlier_bits << 1 | newest_bit) & SILENT_PEER_BITMASK;
+            if bits != 0 {
+                silences.insert(peer, bits);
+            }
+        }
+        self.silences = silences;
     }
 
     /// Ages this replica's counts of its peers' behaviour by one window: reduces them by 25%, and decrements

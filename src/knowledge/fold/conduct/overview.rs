@@ -43,6 +43,7 @@ impl ConductState {
         operators: &Operators,
         log: &EvidenceLog,
     ) -> Option<ConductCase> {
+        // For each observer, the counts that it has reported about this replica.
         let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (observer, observer_record) in self.size.indices().zip(&self.observers) {
             for (_, counter, count) in observer_record.totals.iter().filter(|(peer, ..)| *peer == replica) {
@@ -56,11 +57,11 @@ impl ConductState {
             // COND-P2: at least one honest observer has reached the (f + 1)-th largest count.
             Some((*counter, *counts.get(self.size.max_faults())?))
         };
-        let mut included_kinds = BTreeSet::new();
 
         // One proof of each kind is enough, and keeps the document small.
-        let proofs =
-            log.iter().filter(|proven| proven.offender == replica && included_kinds.insert(proven.kind));
+        let mut included_kinds = BTreeSet::new();
+        let against_replica = log.iter().filter(|proven| proven.offender == replica);
+        let proofs = against_replica.filter(|proven| included_kinds.insert(proven.kind));
         let to_document = |proven: ProvenOffence<'_>| {
             let verified = VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?;
             String::from_utf8(verified.to_json()).ok()

@@ -64,6 +64,7 @@ impl IncidentCount {
         };
         let (incidents, opportunities, min_percent) = match self {
             Self::Ratio(incidents, opportunities) => (incidents, opportunities, min_percent),
+            // An absolute count is significant at any percentage.
             Self::Absolute(incidents, opportunities) => (incidents, opportunities, 0),
         };
         // The lower bounds keep the result within 100% and avoid a division by zero.
@@ -101,6 +102,39 @@ impl<'a> RecentObservers<'a> {
         (fresh.len() >= size.weak_quorum()).then_some(Self { fresh, size, settings })
     }
 
+    /// Returns, for each kind of misbehaviour, the observers that accuse `replica` of it, each with the
+    /// percentage of opportunities in which it saw an incident. `before` holds the kinds that were reported
+    /// in the previous evaluation, for which lower thresholds apply.
+    fn collect_accusations(
+        &self,
+        replica: ReplicaIndex,
+        before: &MisbehaviourPatterns,
+    ) -> BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> {
+        const TOTAL_SILENCE_PERCENT: u8 = 100;
+        let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
+        let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
+
+        // COND-P3: the silence is selective if an honest replica still receives messages. If this replica is
+        // faulty, any f other receivers include an honest one.
+        let silence_pattern = if receivers >= self.size.max_faults().max(1) {
+            ConductPattern::Selective
+        } else {
+            ConductPattern::Absent
+        };
+        let mut accusations: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (observer, record, median_messages) in peers() {
+            if record.silent_peers().any(|peer| peer == replica) {
+                accusations.entry(silence_pattern).or_default().push((TOTAL_SILENCE_PERCENT, *observer));
+            }
+            for (pattern, incidents) in observed_incidents(record, replica, *median_messages) {
+                let is_active = before.contains_key(&pattern);
+                let percent = incidents.percent_if_significant(self.settings.sensitivity, is_active);
+                accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
+            }
+        }
+        accusations
+    }
+
     /// Returns the kinds of repeated misbehaviour that a replica currently shows. `logged` counts the
     /// incidents that the log shows, and `before` holds the patterns of the previous evaluation.
     pub(super) fn detect_misbehaviour(
@@ -112,28 +146,7 @@ impl<'a> RecentObservers<'a> {
     ) -> MisbehaviourPatterns {
         let needed = self.settings.required_observers(self.size);
         let sensitivity = self.settings.sensitivity;
-        let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
-
-        // For each pattern, the observers that report it, each with the percentage that it saw.
-        let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
-        let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
-
-        // COND-P3: the silence is selective if an honest replica still receives messages. If this replica is
-        // faulty, any f other receivers include an honest one.
-        let silence_pattern = if receivers >= self.size.max_faults().max(1) {
-            ConductPattern::Selective
-        } else {
-            ConductPattern::Absent
-        };
-        for (observer, record, median) in peers() {
-            if record.silent_peers().any(|peer| peer == replica) {
-                accusations.entry(silence_pattern).or_default().push((100, *observer));
-            }
-            for (pattern, incidents) in observed_incidents(record, replica, *median) {
-                let percent = incidents.percent_if_significant(sensitivity, before.contains_key(&pattern));
-                accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
-            }
-        }
+        let accusations = self.collect_accusations(replica, before);
         let build_pattern = |pattern, percent, witnesses| {
             let since_ms = before.get(&pattern).map_or(now, |active| active.since_ms);
             ActivePattern { pattern, since_ms, witnesses, percent }

@@ -141,8 +141,8 @@ impl ReplicaRecord {
         now: UnixMillis,
         settings: &ConductSettings,
     ) {
-        // Evidence that arrives while `offence_left` runs belongs to the same offence, and costs nothing
-        // more.
+        // An offence lasts a quarter of the quarantine time, and `offence_left` is what remains of that
+        // period. Evidence that arrives within it belongs to the same offence, and costs nothing more.
         let is_new_offence = self.offence_left == Millis::ZERO;
         if is_new_offence {
             self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
@@ -190,6 +190,7 @@ impl ReplicaRecord {
         self.count_down_quarantine(elapsed);
         self.offence_left = saturating_sub(self.offence_left, elapsed);
         if self.offence_left == Millis::ZERO {
+            // The limit on the number of proofs applies to one offence.
             self.proofs.clear();
         }
         // Evidence that was logged before there was an agreed time is dated at the first evaluation.
@@ -249,6 +250,7 @@ impl ReplicaRecord {
             self.lost_to_patterns =
                 self.lost_to_patterns.saturating_add(STANDING_SCALE).min(MAX_PATTERN_COST);
         } else if has_voted {
+            // Both losses decay exponentially, by the window's fraction of the time constant.
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
                 let recovered = (u128::from(*lost) * u128::from(window.as_millis()))
                     .div_ceil(STANDING_RECOVERY_TIME_CONSTANT_MS);
@@ -331,6 +333,7 @@ impl ReplicaRecord {
         self.quarantines = 0;
         self.offence_left = Millis::ZERO;
         self.proofs.clear();
+        // `lifted` is the number of oldest offences that no longer count.
         self.lifted = u32::try_from(self.offences.len()).unwrap_or(u32::MAX);
         ended
     }

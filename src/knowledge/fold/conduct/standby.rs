@@ -91,6 +91,8 @@ impl PresignedRootQueue {
         self.waiting.push((root, envelope.to_vec()));
     }
 
+    /// Returns the envelope of the first queued root, if it switches to the `recommended` protocol and at
+    /// least `pause` has passed since the last switch.
     pub(super) fn root_to_activate(
         &self,
         recommended: Protocol,
@@ -98,8 +100,8 @@ impl PresignedRootQueue {
         pause: Millis,
     ) -> Option<&[u8]> {
         let (root, envelope) = self.waiting.first()?;
-        let has_paused = self.last_switch.is_none_or(|switched| now.since(switched) >= pause);
-        (root.protocol == recommended && has_paused).then_some(envelope)
+        let is_cooldown_over = self.last_switch.is_none_or(|switched| now.since(switched) >= pause);
+        (root.protocol == recommended && is_cooldown_over).then_some(envelope)
     }
 
     pub(super) const fn record_protocol_switch(&mut self, now: UnixMillis) {

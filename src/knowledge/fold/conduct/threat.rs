@@ -41,14 +41,20 @@ impl ThreatLevelTracker {
         reasons: Vec<String>,
     ) -> Option<ConductFact> {
         self.indicated_levels.push(danger);
-        self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL));
+        let surplus = self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL);
+        self.indicated_levels.drain(..surplus);
+
         // The newest `count` levels, or none until there have been that many evaluations.
         let last_levels =
             |count| self.indicated_levels.rchunks_exact(count).next().unwrap_or_default().iter().copied();
         // The level moves only as far as all of the recent evaluations agree, so that it does not flap.
-        let higher = last_levels(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
-        let lower = last_levels(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
-        let level = higher.or(lower)?;
+        let lowest_recent = last_levels(EVALUATIONS_TO_RAISE_LEVEL).min();
+        let highest_recent = last_levels(EVALUATIONS_TO_LOWER_LEVEL).max();
+        let level = match (lowest_recent, highest_recent) {
+            (Some(lowest), _) if lowest > self.level() => lowest,
+            (_, Some(highest)) if highest < self.level() => highest,
+            (_, _) => return None,
+        };
         Some(self.record_level_change(ThreatChange { at_ms: now, level, reasons, switch: None }))
     }
 

@@ -21,8 +21,8 @@ pub(super) enum KeyHome<'a> {
 }
 
 impl OperatorState {
-    /// Returns each target or pattern that the request names, with its controls after the request. It stores
-    /// nothing. An action that is not about agent keys gives an empty list.
+    /// Returns each target or pattern that the request names (its `KeyHome`), with its controls as they would
+    /// be after the request. It stores nothing. An action that is not about agent keys gives an empty list.
     pub(super) fn changed_keys<'a>(
         &self,
         action: &OperatorAction,
@@ -34,21 +34,22 @@ impl OperatorState {
             let (home, controls) = find(target)?;
             let key = parse_agent_key(*ed25519, parties)?;
             controls.check_can_bind_key(key.id(), *replaces)?;
-            Ok(vec![(home, controls.with_agent_key_change(Some(key), *replaces)?)])
-        } else if let OperatorAction::UnbindAgent { target, keyid } = action {
+            return Ok(vec![(home, controls.with_agent_key_change(Some(key), *replaces)?)]);
+        }
+        if let OperatorAction::UnbindAgent { target, keyid } = action {
             let (home, controls) = find(target)?;
             controls.check_can_unbind_key(*keyid)?;
-            Ok(vec![(home, controls.with_agent_key_change(None, Some(*keyid))?)])
-        } else if let OperatorAction::ChangeAgents { targets, bind, unbind } = action {
-            let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
-            let change = |target| {
-                let (home, controls) = find(target)?;
-                Ok((home, controls.with_agent_key_change(bind, *unbind)?))
-            };
-            targets.iter().map(change).collect()
-        } else {
-            Ok(Vec::new())
+            let bind = None;
+            return Ok(vec![(home, controls.with_agent_key_change(bind, Some(*keyid))?)]);
         }
+        let OperatorAction::ChangeAgents { targets, bind, unbind } = action else { return Ok(Vec::new()) };
+        let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
+        let mut changed = Vec::new();
+        for target in targets {
+            let (home, controls) = find(target)?;
+            changed.push((home, controls.with_agent_key_change(bind, *unbind)?));
+        }
+        Ok(changed)
     }
 
     pub(super) fn store_keys(&mut self, home: KeyHome<'_>, controls: TargetControls, genesis: &Genesis) {

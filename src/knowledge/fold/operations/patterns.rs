@@ -107,6 +107,7 @@ impl OperatorState {
         }
     }
 
+    /// Stores a pattern's controls, and gives its agent keys to all of its members.
     pub(super) fn set_pattern_controls(
         &mut self,
         pattern: &str,
@@ -136,7 +137,8 @@ impl OperatorState {
         self.patterns.get(pattern).into_iter().flat_map(TargetControls::bound_agent_keys).copied().collect()
     }
 
-    /// Checks that no new target or pattern starts with a key that was unbound, and is bound to nothing else (FOLD-M10).
+    /// Refuses a new target or pattern whose initial agent key an operator has unbound, unless that key is
+    /// still bound elsewhere (FOLD-M10).
     pub(super) fn check_new_keys(&self, current: &Genesis, wanted: &Genesis) -> Result<(), OperatorRefusal> {
         let unbound_from_present = self.controls_of_key_homes(current).flat_map(TargetControls::unbound_keys);
         let unbound: BTreeSet<KeyId> =

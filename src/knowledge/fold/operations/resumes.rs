@@ -28,8 +28,9 @@ struct Selected<'a> {
 }
 
 impl OperatorState {
-    /// Returns the stops that a resume lifts. `seen` has the counter of each operator's newest stop that the signer
-    /// has seen, and later stops remain (FOLD-O5).
+    /// Returns, for each target, the operators whose stops a resume lifts. `seen` maps each operator to the
+    /// counter of their newest stop that the signer knew of. A later stop is unseen, and remains (FOLD-O5).
+    /// Fails if nothing can be resumed, and names an unseen stop as the reason if there is one.
     pub(super) fn stops_removed_by_resume(
         &self,
         targets: &TargetSelection,

@@ -62,10 +62,12 @@ impl IndicatorHistory {
         // gap.
         let is_learning =
             self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
-        let gaps_while_learning = self
-            .recent_sample_intervals(None, parameters)
-            .filter(|distance| is_learning && *distance <= parameters.longest_hold);
-        let interval = gaps_while_learning.max().unwrap_or(learned);
+        let interval = if is_learning {
+            let gaps = self.recent_sample_intervals(None, parameters);
+            gaps.filter(|gap| *gap <= parameters.longest_hold).max().unwrap_or(learned)
+        } else {
+            learned
+        };
         // A value is held for 1.5 intervals.
         if age.times(2) <= interval.times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
@@ -105,7 +107,8 @@ impl IndicatorHistory {
         let is_usual = |distance: &Millis| *distance <= parameters.longest_hold;
         let last_distance = distances.clone().last()?;
         // FOLD-R3, FOLD-R4: the distance may hide a sample that was missed, or be an outage.
-        if self.last_uncertain.is_some() || !is_usual(&last_distance) {
+        let may_have_missed_sample = self.last_uncertain.is_some();
+        if may_have_missed_sample || !is_usual(&last_distance) {
             return None;
         }
         if !is_staggered {
@@ -113,7 +116,9 @@ impl IndicatorHistory {
         }
         // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
         // round, although half of the distances are 10 s.
-        distances.max().filter(|longest| self.values.len() == MAX_RECENT_VALUES && is_usual(longest))
+        let longest = distances.max()?;
+        let has_full_history = self.values.len() == MAX_RECENT_VALUES;
+        (has_full_history && is_usual(&longest)).then_some(longest)
     }
 
     /// Returns the time between each two successive windows in which a value was stored. If `next` is given,

@@ -21,7 +21,8 @@ impl BorshDeserialize for IndicatorHistory {
         let (values, distances, tag): (_, _, u8) = BorshDeserialize::deserialize_reader(reader)?;
         // The tag's lowest bit is set if `last_uncertain` follows. The other bits hold the origin.
         let origins = [ValueOrigin::Events, ValueOrigin::BusyHistogram, ValueOrigin::Level];
-        let origin = origins.into_iter().find(|origin| *origin as u8 == tag >> 1);
+        let origin_number = tag >> 1;
+        let origin = origins.into_iter().find(|origin| *origin as u8 == origin_number);
         let origin = origin
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a history has an unknown origin"))?;
         let has_uncertain = tag & 1 == 1;

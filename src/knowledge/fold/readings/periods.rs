@@ -62,17 +62,20 @@ struct Counter {
     period: Millis,
 }
 
-/// Returns whether one comparison depends on both inputs.
+/// Returns whether any comparison in the expression depends on both of the inputs at these positions. The
+/// expression's steps are in postfix order.
 fn compares(expression: &Expression, inputs: [usize; 2]) -> bool {
     // Each entry of the stack records which of the two inputs an operand depends on.
     let mut stack: Vec<[bool; 2]> = Vec::new();
     for step in expression.steps() {
         let operands = stack.split_off(stack.len().saturating_sub(step.operand_count()));
-        let depends = [0, 1].map(|nth| {
-            matches!(step, ExpressionStep::Input(input) if usize::from(*input) == inputs[nth])
-                || operands.iter().any(|operand| operand[nth])
-        });
-        if matches!(step, ExpressionStep::Compare(_)) && depends == [true; 2] {
+        let mut depends = inputs
+            .map(|wanted| matches!(step, ExpressionStep::Input(input) if usize::from(*input) == wanted));
+        for [on_first, on_second] in operands {
+            depends[0] |= on_first;
+            depends[1] |= on_second;
+        }
+        if matches!(step, ExpressionStep::Compare(_)) && depends == [true, true] {
             return true;
         }
         stack.push(depends);

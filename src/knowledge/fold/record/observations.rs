@@ -233,7 +233,9 @@ impl TargetRecord {
         self.tracking.is_observed = true;
         if let Some(provenance) = &mut self.provenance {
             // Any other state shows that no unreported pause is in force.
-            provenance.may_have_unreported_pause &= state == DesiredState::Paused {};
+            if state != (DesiredState::Paused {}) {
+                provenance.may_have_unreported_pause = false;
+            }
         }
         if self.state.state == state {
             return;
@@ -247,7 +249,8 @@ impl TargetRecord {
             provenance.paused_by = None;
         }
         if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
-            // FOLD-S6: events from before a pause or resume must not trigger another plan.
+            // FOLD-S6: events from before a pause or resume must not trigger another plan. `answered` has,
+            // for each policy, the time up to which its events count as handled.
             for until in self.tracking.answered.values_mut() {
                 *until = when.later_of_agreed_and_agent_time();
             }
@@ -268,6 +271,7 @@ impl TargetRecord {
             && (self.pending.is_some() || self.tracking.withdrawal.is_some());
         let is_plan_result = has_unanswered_plan && self.newest_plan_requests(to);
         self.set_state(to, when);
+
         // FOLD-S4: a first observation can show a manual pause, even if it equals the declared state.
         let is_first_unplanned = is_first_observation && !self.newest_plan_requests(to);
         let is_unchanged = from == to && !is_first_unplanned;
@@ -292,7 +296,9 @@ impl TargetRecord {
         Some(ManualChange { fact: TargetUpdate::ChangedByHand { from, to }, setback_for })
     }
 
-    /// Records the origin of the state `to` after a manual change, under rules 4 (FOLD-U1, FOLD-U5).
+    /// Records what a manual change to the state `to` implies, under rules 4 (FOLD-U1, FOLD-U5): it overrules
+    /// a plan that has a receipt, and sets a size that policies must respect. The apparent manual change may
+    /// instead be a late write by a plan that seemed to fail.
     fn record_manual_provenance(&mut self, to: DesiredState, when: ObservationTime) {
         // An engine may commit a write after its request has timed out, so the change may be the failed
         // plan's.
@@ -301,6 +307,7 @@ impl TargetRecord {
             && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
         let has_receipt = !self.newest_plan_lacks_receipt();
         if let Some(provenance) = &mut self.provenance {
+            // A plan that is obsolete for any reason other than a recovery no longer explains the change.
             let may_be_late_write =
                 follows_failed_plan && matches!(provenance.obsolete, None | Some(Withdrawal::Recovered));
             provenance.may_have_unreported_pause = may_be_late_write && to == DesiredState::Paused {}; // FOLD-U5
@@ -329,7 +336,11 @@ impl TargetRecord {
         let policy = genesis.policy(&plan.policy);
         let age = when.agreed.since(plan.at);
         let moves_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
-            (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
+            (Some(before), Some(planned), Some(now)) => {
+                let plan_raised = before < planned;
+                let change_lowered = now < planned;
+                plan_raised == change_lowered
+            }
             // A state without a number has no direction, so any change counts.
             (_, _, _) => true,
         };

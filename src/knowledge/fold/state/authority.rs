@@ -41,6 +41,7 @@ use crate::{
     windows::snapshot::Finality,
 };
 use quorate_documents::{
+    finding::Interval,
     head::{Mode, SHARD_TARGETS},
     plan::{DesiredState, Limits, Plan, PlanReason},
     policy::{Condition, Policy, PolicyMode, Statistic, Target, TargetKind, ThresholdSide},
@@ -76,7 +77,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the first reason to withdraw a target's newest plan, apart from a stop (FOLD-U1).
+    /// Returns the first reason to withdraw a target's newest plan, apart from a stop (FOLD-U1). Returns
+    /// `None` if the plan is still valid.
     fn reason_to_withdraw(
         &self,
         index: usize,
@@ -106,11 +108,13 @@ impl ReplicatedState {
             && plan.reason != PlanReason::Rollback
             && self.inventory.is_leaving(target, now)
         {
+            // The engine no longer lists this member of a pattern.
             Some(Withdrawal::Leaving)
-        } else if let Some(event) =
+        } else if let Some(reason) =
             self.targets.provenance(index).and_then(|provenance| provenance.obsolete.clone())
         {
-            Some(event)
+            // A recovery or a manual change has made the plan obsolete.
+            Some(reason)
         } else if controls.is_approval_denied() {
             Some(Withdrawal::Rejected)
         } else if self.targets.is_withdrawn(index) {
@@ -122,6 +126,7 @@ impl ReplicatedState {
         {
             Some(Withdrawal::Approver)
         } else {
+            // The author of a proposal may have lost the right to make its change.
             self.lost_right(proposed?).map(Withdrawal::Author)
         }
     }
@@ -144,7 +149,8 @@ impl ReplicatedState {
             && scope.covers(target)
     }
 
-    /// Returns the name of a calendar that freezes the plan's target, or that its policy is scheduled around.
+    /// Returns the name of a calendar that forbids the plan at `now`, if any: one that freezes its target, or
+    /// one by which its policy is scheduled not to act.
     pub(super) fn forbidding_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
         if plan.reason == PlanReason::Rollback {
             return None; // No calendar forbids a rollback.
@@ -161,10 +167,15 @@ impl ReplicatedState {
         let policy = self.policy_of_plan(plan)?;
         // Under rules 4, a calendar that is the policy's condition restricts its plans like a schedule.
         let condition = if self.genesis.rules.derives_modes() { policy.calendar_condition() } else { None };
-        condition.iter().chain(governance.schedule_for(&policy.name)).find_map(|schedule| {
-            let is_in_calendar = governance.calendars.get(&schedule.calendar)?.contains(now);
-            (is_in_calendar != Some(schedule.is_during)).then(|| schedule.calendar.clone())
-        })
+        for schedule in condition.iter().chain(governance.schedule_for(&policy.name)) {
+            let Some(calendar) = governance.calendars.get(&schedule.calendar) else { continue };
+            // A schedule allows plans either during its calendar or outside it, and never if that is unknown.
+            let is_allowed = calendar.contains(now) == Some(schedule.is_during);
+            if !is_allowed {
+                return Some(schedule.calendar.clone());
+            }
+        }
+        None
     }
 
     /// Returns whether a policy's plan moves its target out of a calendar's bound, or further from it (PLAN-46).
@@ -210,22 +221,28 @@ impl ReplicatedState {
         Some((change.seq, obstacle))
     }
 
-    /// Returns a plan that an agent might roll back when its heads are stale, but must not, and the reason (FOLD-U3).
+    /// Returns the number of a plan that must not be rolled back, and the reason, if an agent might do so on
+    /// its own once its heads are stale (FOLD-U3). The number is zero if it is unknown.
     fn stale_rollback_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let provenance = self.targets.provenance(index)?;
         // An agent cannot have applied a plan that never had its approvals.
         let newest_seq = self.targets.newest_plan(index)?.document().seq;
-        let unapproved_seq = self.operations.target(index)?.lacks_approvals().then_some(newest_seq);
-        let changes = provenance.changes().iter();
-        let mut may_be_rolled_back =
-            changes.filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved_seq);
+        let is_newest_unapproved = self.operations.target(index)?.lacks_approvals();
+        for change in provenance.changes() {
+            let is_unapproved = is_newest_unapproved && change.seq == newest_seq;
+            if change.rolls_back_when_stale
+                && !is_unapproved
+                && let Some(obstacle) = self.obstacle_to_undoing(index, change)
+            {
+                return Some(obstacle);
+            }
+        }
         // A plan from earlier rules may be in force, and too little is known to permit its rollback.
-        let unknown =
-            provenance.may_have_unknown_plan.then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules));
-        may_be_rolled_back.find_map(|change| self.obstacle_to_undoing(index, change)).or(unknown)
+        provenance.may_have_unknown_plan.then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules))
     }
 
-    /// Returns why the target may not go from the state `made` back to `back`. `policy` made the change.
+    /// Returns why the target at this index may not be rolled back from the state `made` to the state `back`,
+    /// or `None` if it may. If `policy` names the policy that made the change, its mode is checked too.
     pub(super) fn way_back_obstacle(
         &self,
         index: usize,
@@ -255,10 +272,13 @@ impl ReplicatedState {
         if let Some(mode) = controls.stops().map(|(_, stop)| stop.mode).max() {
             return mode;
         }
-        let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
+        if obstacle.is_none() {
+            return Mode::Act;
+        }
+        let Some(plan) = self.targets.newest_plan(index) else { return Mode::Act };
         // An expired plan with a receipt need not be blocked, because agents check the expiry themselves.
-        let is_finished = self.targets.plan_without_receipt(index).is_none()
-            && self.now() > Some(plan.document().expires_at);
+        let has_expired = self.now().is_some_and(|now| now > plan.document().expires_at);
+        let is_finished = self.targets.plan_without_receipt(index).is_none() && has_expired;
         if self.stale_rollback_obstacle(index).is_some() {
             Mode::Hold
         } else if is_finished {
@@ -318,12 +338,12 @@ impl ReplicatedState {
         // A plan with its approvals may itself have cleared the symptom, before its receipt arrives.
         let is_unapproved_or_overdue = self.operations.target(index)?.lacks_approvals()
             || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
-        if plan.reason == PlanReason::Proposal
-            && is_unapproved_or_overdue
-            && !self.proposals.findings.contains(&policy.name)
-        {
+        let has_finding_ended = !self.proposals.findings.contains(&policy.name);
+        if plan.reason == PlanReason::Proposal && is_unapproved_or_overdue && has_finding_ended {
             return Some(true);
         }
+
+        // Only a reading from a quorum of reports can show a recovery.
         if closed.finality != Finality::Confirmed {
             return None;
         }
@@ -333,18 +353,8 @@ impl ReplicatedState {
             let is_notification = matches!(plan.desired, DesiredState::Told { .. });
             return Some(!is_notification && value.high < Quantity::from_u64(failing.times.into()));
         }
-        let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
-        let is_gauge = matches!(
-            policy.indicator.statistic,
-            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
-        ) && policy.calendar_condition().is_none();
-        let has_cleared = match side {
-            ThresholdSide::Above => value.high <= leave && value.high < enter,
-            ThresholdSide::Below => value.low >= leave && value.low > enter,
-        };
         Some(
-            is_gauge
-                && has_cleared
+            has_gauge_recovered(policy, value)?
                 && is_unapproved_or_overdue
                 && plan.desired.is_persistent()
                 && plan.reason == PlanReason::Threshold,
@@ -388,27 +398,45 @@ impl ReplicatedState {
     /// the agreed time before the command.
     fn affected_targets(&self, earlier: Option<UnixMillis>, changes: &[FoldChange]) -> BTreeSet<usize> {
         let present = || self.genesis.present_targets().map(|(index, _)| index);
+        let index_of = |target: &TargetId| self.genesis.target_index(target);
+        let was_unexpired = |index: &usize| {
+            // Before the first agreed time, every target counts.
+            let Some(earlier) = earlier else { return true };
+            self.targets.newest_plan(*index).is_some_and(|plan| plan.document().expires_at >= earlier)
+        };
         let mut affected = BTreeSet::new();
         for change in changes {
-            if let FoldChange::OperatorRequestLogged { request, .. } = change
-                && !request.is_from_proposer()
-            {
+            match change {
                 // An operator's request, such as a suspension, can affect the plans of any target.
-                return present().collect();
-            } else if let FoldChange::PoliciesChanged(change) = change {
-                affected.extend(change.targets.iter().filter_map(|target| self.genesis.target_index(target)));
-            } else if let FoldChange::TimeMoved(_) = change {
+                FoldChange::OperatorRequestLogged { request, .. } if !request.is_from_proposer() => {
+                    return present().collect();
+                }
+                FoldChange::PoliciesChanged(change) => {
+                    affected.extend(change.targets.iter().filter_map(index_of));
+                }
                 // Time matters only for the plans that had not expired before this command.
-                let expiry = |index| Some(self.targets.newest_plan(index)?.document().expires_at);
-                affected.extend(present().filter(|index| expiry(*index) >= earlier));
-            } else if let FoldChange::PlanLogged(plan) = change {
-                affected.extend(self.genesis.target_index(&plan.document().target));
-            } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
-                affected.extend(self.genesis.target_index(&receipt.target));
-            } else if let FoldChange::Target { target, .. } | FoldChange::EffectSettled { target, .. } =
-                change
-            {
-                affected.extend(self.genesis.target_index(target));
+                FoldChange::TimeMoved(_) => affected.extend(present().filter(was_unexpired)),
+                FoldChange::PlanLogged(plan) => affected.extend(index_of(&plan.document().target)),
+                FoldChange::ReceiptLogged { receipt, .. } => affected.extend(index_of(&receipt.target)),
+                FoldChange::Target { target, .. } | FoldChange::EffectSettled { target, .. } => {
+                    affected.extend(index_of(target));
+                }
+                FoldChange::WindowClosed(_)
+                | FoldChange::Gap { .. }
+                | FoldChange::Found { .. }
+                | FoldChange::PlanRefused { .. }
+                | FoldChange::HeadDerived(_)
+                | FoldChange::ReceiptRefused { .. }
+                | FoldChange::AdviceScored { .. }
+                | FoldChange::ReportRefused { .. }
+                | FoldChange::OperatorRequestLogged { .. }
+                | FoldChange::OperatorRequestRefused { .. }
+                | FoldChange::EvidenceLogged(_)
+                | FoldChange::EvidenceRefused { .. }
+                | FoldChange::Conduct(_)
+                | FoldChange::EpochEnded(_)
+                | FoldChange::RootRefused(_)
+                | FoldChange::Malformed => {}
             }
         }
         affected
@@ -432,8 +460,9 @@ impl ReplicatedState {
             self.targets.retry_withdrawn_rollback(index, &self.genesis);
         }
         let failed = self.targets.state(index)?.failed.as_ref();
+        let policy = None;
         let rollback_obstacle =
-            failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
+            failed.and_then(|failed| self.way_back_obstacle(index, policy, failed.made, failed.back));
         // FOLD-U2: a stop only delays a rollback. Any other obstacle cancels it.
         if rollback_obstacle.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
             self.targets.cancel_rollback(index);
@@ -503,4 +532,19 @@ fn is_within_limits(plan: &Plan, kind: &TargetKind) -> bool {
     }
     let has_way_back = plan.reason == PlanReason::Rollback || allows_step(kind, plan.desired, plan.rollback);
     allows_step(kind, plan.preconditions.state, plan.desired) && has_way_back
+}
+
+/// Returns whether the policy reads a gauge whose whole range `value` is on the healthy side of both of its
+/// thresholds. Returns `None` if the policy has no threshold condition.
+fn has_gauge_recovered(policy: &Policy, value: Interval) -> Option<bool> {
+    let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
+    let is_gauge = matches!(
+        policy.indicator.statistic,
+        Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
+    ) && policy.calendar_condition().is_none();
+    let has_cleared = match side {
+        ThresholdSide::Above => value.high <= leave && value.high < enter,
+        ThresholdSide::Below => value.low >= leave && value.low > enter,
+    };
+    Some(is_gauge && has_cleared)
 }

@@ -34,7 +34,8 @@ impl ReplicatedState {
     /// Puts the target's newest plan on hold if a calendar forbids it, and returns the update about that (FOLD-K2).
     pub(super) fn hold_frozen_plan(&mut self, index: usize, now: UnixMillis) -> Option<TargetUpdate> {
         let plan = self.targets.plan_without_receipt(index)?.document();
-        let may_be_applied = self.operations.target(index)?.mode() < Mode::Hold && now < plan.expires_at;
+        let is_blocked = self.operations.target(index)?.mode() >= Mode::Hold;
+        let may_be_applied = !is_blocked && now < plan.expires_at;
         // Under rules 4, `update_authority` withdraws such a plan instead.
         if !may_be_applied || self.genesis.rules.derives_modes() {
             return None;
@@ -106,6 +107,20 @@ impl ReplicatedState {
         }
     }
 
+    /// Records the last of `older_plans` that is known as applied, and those after it, because an agent may
+    /// have applied any of them. If there is none, or there are too many, records that an unknown plan may be
+    /// in force.
+    fn record_plans_possibly_in_force(&self, older_plans: &[RecentPlan], provenance: &mut Provenance) {
+        match older_plans.iter().rposition(|logged| logged.applied) {
+            Some(last_applied) if older_plans.len() - last_applied < MAX_PLANS_ACCEPTING_RECEIPTS => {
+                for logged in &older_plans[last_applied..] {
+                    provenance.record_earlier_plan(logged, self.author_by_name(logged));
+                }
+            }
+            Some(_) | None => provenance.may_have_unknown_plan = true,
+        }
+    }
+
     /// Reconstructs who paused the target and which plans may be in force, from what rules 1 to 3 stored
     /// (FOLD-N11). Returns `None` if the target has no plan.
     fn infer_provenance(&self, index: usize) -> Option<Provenance> {
@@ -118,7 +133,8 @@ impl ReplicatedState {
                 && logged.reason == plan.reason
         });
         let is_applied = newest_entry.is_some_and(|logged| logged.applied);
-        // A policy that was edited since has another digest, so only its name identifies it.
+        // A policy that was edited since has another digest, so only its name identifies it. If no policy
+        // has that name, look the author up by the plan's digest.
         let author = newest_entry
             .map(|logged| self.author_by_name(logged))
             .filter(|author| !author.is_operator)
@@ -141,25 +157,15 @@ impl ReplicatedState {
 
         // A `prev` of zero means that there was no earlier plan.
         if !is_applied && plan.prev != Digest::ZERO {
-            // An agent may have applied the last plan that is known as applied, or any after it.
-            let older_plans =
-                &state.recent_plans[..state.recent_plans.len() - usize::from(newest_entry.is_some())];
-            let since_last_applied =
-                older_plans.iter().rposition(|logged| logged.applied).map(|first| &older_plans[first..]);
-            match since_last_applied.filter(|plans| plans.len() < MAX_PLANS_ACCEPTING_RECEIPTS) {
-                Some(plans) => {
-                    for logged in plans {
-                        provenance.record_earlier_plan(logged, self.author_by_name(logged));
-                    }
-                }
-                None => provenance.may_have_unknown_plan = true,
-            }
+            let older_count = state.recent_plans.len() - usize::from(newest_entry.is_some());
+            self.record_plans_possibly_in_force(&state.recent_plans[..older_count], &mut provenance);
         }
         provenance.record_plan(plan, author, is_applied);
         let view = self.targets.belief(index)?;
 
         // A manual change after the plan's receipt overrules the plan.
-        if view.reported >= plan.seq && view.restraints.changed_by_hand > Some(plan.issued_at) {
+        let has_receipt = view.reported >= plan.seq;
+        if has_receipt && view.restraints.changed_by_hand.is_some_and(|at| at > plan.issued_at) {
             provenance.obsolete = Some(Withdrawal::Overruled);
         }
         Some(provenance)

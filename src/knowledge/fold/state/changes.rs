@@ -57,25 +57,26 @@ impl ReplicatedState {
     fn change_targets(&mut self, before: &[Target]) -> (Vec<TargetId>, Vec<usize>) {
         self.operations.add_targets(&self.genesis); // FOLD-F5
         self.targets.add_targets(&self.genesis); // FOLD-F5
-        let current = self.genesis.targets.iter().enumerate();
-        let differing: Vec<_> =
-            current.filter(|(index, target)| before.get(*index) != Some(target)).collect();
-        let has_new_limits = |(index, target): &&(usize, &Target)| {
-            before.get(*index).is_some_and(|before| {
-                before.kind.limits() != target.kind.limits() || before.mode != target.mode
-            })
-        };
-        let with_new_limits: Vec<usize> =
-            differing.iter().filter(has_new_limits).map(|(index, _)| *index).collect();
-        let names = differing.into_iter().map(|(_, target)| target.id.clone()).collect();
-        for (index, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
+        let mut changed_ids = Vec::new();
+        let mut with_new_limits = Vec::new();
+        for (index, target) in self.genesis.targets.iter().enumerate() {
+            let former = before.get(index);
+            if former == Some(target) {
+                continue;
+            }
+            changed_ids.push(target.id.clone());
+            let Some(former) = former else { continue };
+            if former.kind.limits() != target.kind.limits() || former.mode != target.mode {
+                with_new_limits.push(index);
+            }
+        }
+
+        for (index, (former, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
+            let was_removed = former.kind == TargetKind::Removed;
             let is_removed = target.kind == TargetKind::Removed;
-            if is_removed && before.kind != TargetKind::Removed {
-                self.operations.remove_target(index, before, self.genesis.rules, self.cycle); // FOLD-F7
-            } else if before.kind == TargetKind::Removed
-                && !is_removed
-                && !self.genesis.rules.reuses_target_slots()
-            {
+            if is_removed && !was_removed {
+                self.operations.remove_target(index, former, self.genesis.rules, self.cycle); // FOLD-F7
+            } else if was_removed && !is_removed && !self.genesis.rules.reuses_target_slots() {
                 // Under rules 2, a target that is added again returns to its slot and keeps its newest plan.
                 let has_plan = self.targets.reset_readded_target(index, target, self.genesis.rules);
                 if let Some(controls) = self.operations.target_mut(index) {
@@ -88,7 +89,7 @@ impl ReplicatedState {
         if self.genesis.rules.reuses_target_slots() {
             self.init_added_targets(before);
         }
-        (names, with_new_limits)
+        (changed_ids, with_new_limits)
     }
 
     /// Resets the per-target state at the index of every target that was just added (FOLD-F9).
@@ -131,17 +132,19 @@ impl ReplicatedState {
         let after = self.genesis.declared_policies();
 
         // Unlike `before`, this has each template expanded into its instances.
-        let ran = old.policies;
+        let old_instances = old.policies;
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
-        self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
-        self.streaks.change_policies(&ran, &self.genesis); // FOLD-R13
+        self.sliding_counts.change_policies(&old_instances, &self.genesis); // FOLD-F1
+        self.streaks.change_policies(&old_instances, &self.genesis); // FOLD-R13
         self.policies = indexes_by_digest(&self.genesis.policies);
         self.selections.update(&self.genesis); // MERGE-12
-        let settled_effects = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
+        let settled_effects = self.targets.change_policies(&old_instances, &self.genesis); // FOLD-F3, FOLD-F4
         for (index, history) in returning_members {
             self.targets.restore_history(index, history, &self.genesis); // FOLD-M7
         }
         self.outdate_plans_of_changed_policies(&settled_effects);
+
+        // Report the change, and then the plans that it settles.
         let signer = |(key, request): (&KeyId, &Digest)| {
             Some((self.operators.find_by_key(*key)?.name.clone(), *request))
         };
@@ -149,7 +152,7 @@ impl ReplicatedState {
         changes.push(FoldChange::PoliciesChanged(Box::new(PolicyChange {
             before,
             after,
-            ran,
+            ran: old_instances,
             digests,
             targets,
             signed_by,

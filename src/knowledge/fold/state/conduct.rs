@@ -42,7 +42,8 @@ impl ReplicatedState {
             Err(StatementRefusal::Contradicts(evidence)) => {
                 changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::Duplicate });
                 // The signature index matters only for evidence about a certificate.
-                self.apply_evidence(*evidence, 0, changes);
+                let signature_index = 0;
+                self.apply_evidence(*evidence, signature_index, changes);
             }
         }
     }

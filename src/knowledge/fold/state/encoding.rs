@@ -96,7 +96,9 @@ impl ReplicatedState {
         self.decode_state_reusing(bytes, &|_| None)
     }
 
-    /// Decodes a state like [`Self::decode_state`], and reuses plans that are already verified.
+    /// Decodes a state of the same cluster and epoch as `self` from the start of `bytes`, and checks that it
+    /// is consistent and canonically encoded. The signatures of the plans in `verified` are not checked
+    /// again.
     pub fn decode_state_reusing(
         &self,
         bytes: &mut &[u8],

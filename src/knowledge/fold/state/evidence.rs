@@ -73,8 +73,8 @@ impl ReplicatedState {
         self.verify_evidence_with_signature_index(evidence, None)
     }
 
-    /// Verifies evidence like [`Self::verify_evidence`]. If `index` is given, it checks only that signature
-    /// of a proposal's certificates.
+    /// Checks that the evidence is admissible under the current rules, concerns something that exists, and
+    /// proves an offence. If `index` is given, it checks only that signature of a proposal's certificates.
     fn verify_evidence_with_signature_index(
         &self,
         evidence: Evidence,
@@ -105,7 +105,8 @@ impl ReplicatedState {
             .map_err(not_verified)?;
         let evidence = verified.evidence();
         let committee = &self.committee;
-        // Rules 1 accept evidence of a proposal only if one of its certificates is invalid.
+        // Rules 1, which track no conduct, accept evidence about a proposal only if one of its certificates
+        // is invalid. That its signer had no right to propose is not enough.
         if !self.is_conduct_tracked()
             && !is_proposer_entitled(evidence, committee)
             && first_invalid_signature(evidence, committee).is_none()

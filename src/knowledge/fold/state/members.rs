@@ -73,7 +73,9 @@ impl ReplicatedState {
             Err(error) => return changes.push(refused(format!("invalid object list: {error}"))),
         };
         let Some(now) = self.agreed.now() else { return };
-        if now.since(list.at).max(list.at.since(now)) > LIST_LIFETIME {
+        let has_expired = now.since(list.at) > LIST_LIFETIME;
+        let is_too_far_ahead = list.at.since(now) > LIST_LIFETIME;
+        if has_expired || is_too_far_ahead {
             return changes.push(refused("an object list has expired, or is dated in the future".to_owned()));
         }
         // FOLD-M5: the plans of members that the engine no longer lists may have to be withdrawn.
@@ -185,8 +187,9 @@ impl ReplicatedState {
         due
     }
 
-    /// Updates what belongs to patterns after the targets have changed from `before`. The records of removed members
-    /// must still be intact. Returns the index and the history of each member that has returned (FOLD-M7, FOLD-M9).
+    /// Updates the patterns' keys and stops after the targets have changed from `before`, and stores the
+    /// recent history of each removed target, whose record must still be intact. Returns the index and the
+    /// stored history of each target that has returned (FOLD-M7, FOLD-M9).
     pub(super) fn update_members(&mut self, before: &[Target]) -> Vec<(usize, RecentHistory)> {
         let mut returned = Vec::new();
         if !self.genesis.rules.has_patterns() {
@@ -200,7 +203,9 @@ impl ReplicatedState {
                 continue;
             }
             if target.kind == TargetKind::Removed {
-                if let Some((former, mut history)) = former.zip(self.targets.recent_history(index)) {
+                if let Some(former) = former
+                    && let Some(mut history) = self.targets.recent_history(index)
+                {
                     if former.pattern().is_some() && self.proposals.holder(&former.id).is_some() {
                         // The proposal that holds the member ends with its removal, and will not resume it.
                         history.disown_pause();

@@ -70,9 +70,15 @@ impl ReplicatedState {
         let decided = self.decide_request(&request, parties);
         let now = self.agreed.now();
         // The operator state consumes the request's counter even if the decision is a refusal.
-        let verdict = decided.as_ref().map(drop).map_err(Clone::clone);
+        let verdict = match &decided {
+            Ok(_) => Ok(()),
+            Err(why) => Err(why.clone()),
+        };
         match self.operations.apply_request(&request, parties, verdict, now, self.cycle, has_plan) {
-            Ok(effects) => self.complete_request(request, effects, decided.unwrap_or_default(), changes),
+            Ok(effects) => {
+                let proposal = decided.ok().flatten();
+                self.complete_request(request, effects, proposal, changes);
+            }
             Err(why) => {
                 let request = Some((request.digest(), request.operator().name.clone()));
                 changes.push(FoldChange::OperatorRequestRefused { request, why });
@@ -80,8 +86,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Applies an accepted request to the rest of the state, and appends the resulting changes. `proposal` is the
-    /// result of [`Self::decide_request`].
+    /// Applies a request that the operator state has accepted to the rest of the state, and appends the
+    /// resulting changes. `proposal` is the proposal that the request creates or changes, if any.
     fn complete_request(
         &mut self,
         request: VerifiedOperatorRequest,

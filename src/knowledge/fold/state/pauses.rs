@@ -46,7 +46,8 @@ impl ReplicatedState {
             .is_some_and(|controls| controls.stops().any(|(key, _)| key != KeyId::ZERO))
     }
 
-    /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
+    /// Returns whether a new plan of `policy` for the target at this index would exceed its template's pause
+    /// cap, the number of targets that the template may keep paused at once.
     pub(super) fn exceeds_pause_cap(&self, plan: &Plan, policy: &Policy, index: usize) -> bool {
         // PLAN-45: fallback plans are exempt from the cap.
         let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
@@ -109,44 +110,49 @@ impl ReplicatedState {
             self.genesis.policies.get(template.places.start + position)
         });
         let author = self.targets.provenance(index)?.paused_by.as_ref()?;
+        // `true` sorts last, so this picks a preferred instance if there is one, and otherwise the last.
         instances.max_by_key(|instance| {
             self.genesis.governance.asks_for_page(&instance.name) == author.pages
                 && instance.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
         })
     }
 
-    /// Returns whether the engine has committed the instance's pause after its request failed, or still may.
-    /// Returns `None` if the newest plan is not an unapplied pause.
-    fn may_have_paused_late(&self, instance: &Policy, index: usize) -> Option<bool> {
-        let newest_change = self.targets.provenance(index)?.changes().last()?;
+    /// Returns whether the newest plan is a pause by this template instance that seemed to fail, but that the
+    /// engine has committed anyway, or still may.
+    fn may_have_paused_late(&self, instance: &Policy, index: usize) -> bool {
+        let newest_change = self.targets.provenance(index).and_then(|provenance| provenance.changes().last());
+        let Some(newest_change) = newest_change else { return false };
         let author = &newest_change.author;
-        if newest_change.is_applied
-            || !author.pauses_for_symptom
-            || newest_change.made != (DesiredState::Paused {})
-        {
-            return None;
+        let is_unapplied_pause = !newest_change.is_applied
+            && author.pauses_for_symptom
+            && newest_change.made == (DesiredState::Paused {});
+        if !is_unapplied_pause {
+            return false;
         }
-        let view = self.targets.belief(index)?;
-        let now = self.now()?;
+        let (Some(view), Some(now)) = (self.targets.belief(index), self.now()) else { return false };
+
+        // A receipt and a backoff show that the request failed. The write may still land for a short time.
         let has_just_failed = self.targets.plan_without_receipt(index).is_none()
             && view.restraints.backoff_until.is_some_and(|until| now < until)
             && now < view.as_of.plus(LATE_WRITE_PERIOD);
         // The pause of a renamed or removed policy counts for every instance that covers the target.
         let is_own = author.name == instance.name || self.genesis.policy(&author.name).is_none();
-        Some(is_own && (has_just_failed || self.has_pause_of_unknown_origin(index)))
+        is_own && (has_just_failed || self.has_pause_of_unknown_origin(index))
     }
 
-    /// Returns whether a template's instance has paused the target, is about to, or may have.
+    /// Returns whether a template's instance has paused the target, is about to, or may have. An orphaned
+    /// pause, whose policy was renamed or removed, counts for every instance.
     fn holds_paused(&self, instance: &Policy, index: usize) -> bool {
         let is_pausing = || {
-            let plan = self.targets.plan_without_receipt(index)?.document();
-            let author = self.policy_of_plan(plan)?;
+            let Some(plan) = self.targets.plan_without_receipt(index) else { return false };
+            let plan = plan.document();
+            let Some(author) = self.policy_of_plan(plan) else { return false };
             let is_valid = matches!(self.apply_obstacle(index), None | Some(ApplyObstacle::Unapproved));
-            Some(plan.desired == DesiredState::Paused {} && author.name == instance.name && is_valid)
+            plan.desired == DesiredState::Paused {} && author.name == instance.name && is_valid
         };
         self.has_orphaned_pause(index)
             || self.paused_by(index) == Some(&instance.name)
-            || is_pausing() == Some(true)
-            || self.may_have_paused_late(instance, index) == Some(true)
+            || is_pausing()
+            || self.may_have_paused_late(instance, index)
     }
 }

@@ -111,17 +111,25 @@ impl ReplicatedState {
 
     /// Returns the policy or proposal that the plan came from, or `None` if neither is in effect.
     fn plan_origin(&self, plan: &Plan) -> Option<PlanOrigin> {
-        let (name, policy, is_proposal) = if let Some(index) = self.policies.get(&plan.policy) {
-            (self.genesis.policies.get(*index)?.name.clone(), Some(*index), false)
-        } else {
-            let proposal = self.proposal_for_plan(plan)?; // FOLD-Q5
-            // A proposal that is no longer open is being rolled back, and a rollback is not evaluated by the
-            // finding.
-            let finding = if proposal.is_open() { proposal.change.finding.as_ref() } else { None };
-            (proposal.label(), finding.and_then(|name| self.genesis.policy_index(name)), true)
-        };
-        let baseline = policy.map(recent_values_lookup(&self.histories)).unwrap_or_default(); // FOLD-E3
-        Some(PlanOrigin { name, is_proposal, policy, baseline })
+        // FOLD-E3: the plan's effect is judged against the policy's recent values.
+        let baseline_of = recent_values_lookup(&self.histories);
+        if let Some(&index) = self.policies.get(&plan.policy) {
+            let name = self.genesis.policies.get(index)?.name.clone();
+            return Some(PlanOrigin {
+                name,
+                is_proposal: false,
+                policy: Some(index),
+                baseline: baseline_of(index),
+            });
+        }
+        let proposal = self.proposal_for_plan(plan)?; // FOLD-Q5
+
+        // A proposal is evaluated by the policy whose finding it names. One that is no longer open is being
+        // rolled back, and a rollback is not evaluated in that way.
+        let finding = if proposal.is_open() { proposal.change.finding.as_ref() } else { None };
+        let policy = finding.and_then(|name| self.genesis.policy_index(name));
+        let baseline = policy.map(baseline_of).unwrap_or_default();
+        Some(PlanOrigin { name: proposal.label(), is_proposal: true, policy, baseline })
     }
 
     /// Logs or refuses an agent's receipt, and appends the resulting changes.

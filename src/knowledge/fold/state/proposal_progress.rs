@@ -27,7 +27,8 @@ const MAX_RESTORE_FAILURES: u32 = 3;
 const ALREADY_PAUSED: &str = "the agent found the target already paused";
 
 impl ReplicatedState {
-    /// Returns the proposals that the planner reads at agreed time `now`.
+    /// Returns what the planner needs at agreed time `now`: the proposals that are due for a plan or a
+    /// rollback, oldest first, and the targets that proposals keep in their proposed state.
     pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
@@ -80,21 +81,40 @@ impl ReplicatedState {
         let mut affects_all = false;
         let mut updates = Vec::new();
         for change in changes.iter() {
-            if let FoldChange::EffectSettled { target, plan, effect, .. } = change {
-                self.record_proposal_effect(target, *plan, *effect, &mut updates);
-            } else if let FoldChange::WindowClosed(closed) = change {
-                self.evaluate_shadow_proposals(closed);
-                affects_all = true;
-            } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
-                self.leave_manual_pause(receipt, &mut updates);
-                targets.push(receipt.target.clone());
-            } else if let FoldChange::Target { target, .. } = change {
-                targets.push(target.clone());
-            } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
+            match change {
+                FoldChange::EffectSettled { target, plan, effect, .. } => {
+                    self.record_proposal_effect(target, *plan, *effect, &mut updates);
+                }
+                FoldChange::WindowClosed(closed) => {
+                    self.evaluate_shadow_proposals(closed);
+                    affects_all = true;
+                }
+                FoldChange::ReceiptLogged { receipt, .. } => {
+                    self.leave_manual_pause(receipt, &mut updates);
+                    targets.push(receipt.target.clone());
+                }
+                FoldChange::Target { target, .. } => targets.push(target.clone()),
                 // An operator's request, such as a stop or a suspension, can affect any proposal.
-                affects_all |= !request.is_from_proposer();
-            } else if let FoldChange::PoliciesChanged(_) = change {
-                affects_all = true;
+                FoldChange::OperatorRequestLogged { request, .. } => {
+                    affects_all |= !request.is_from_proposer();
+                }
+                FoldChange::PoliciesChanged(_) => affects_all = true,
+                FoldChange::TimeMoved(_)
+                | FoldChange::Gap { .. }
+                | FoldChange::Found { .. }
+                | FoldChange::PlanLogged(_)
+                | FoldChange::PlanRefused { .. }
+                | FoldChange::HeadDerived(_)
+                | FoldChange::ReceiptRefused { .. }
+                | FoldChange::AdviceScored { .. }
+                | FoldChange::ReportRefused { .. }
+                | FoldChange::OperatorRequestRefused { .. }
+                | FoldChange::EvidenceLogged(_)
+                | FoldChange::EvidenceRefused { .. }
+                | FoldChange::Conduct(_)
+                | FoldChange::EpochEnded(_)
+                | FoldChange::RootRefused(_)
+                | FoldChange::Malformed => {}
             }
         }
         if affects_all {
@@ -105,44 +125,52 @@ impl ReplicatedState {
             self.advance_proposals(target, changes);
         }
         if affects_all {
-            // Drop old records. The book is moved out so that the closures can borrow the rest of the state.
-            let mut book = std::mem::take(&mut self.proposals);
-            book.drop_old(|proposal| {
-                self.plan_lacks_receipt(proposal) || self.end_of_late_change(proposal).is_some()
-            });
-            // Under rules 4, a disabled key stays disabled even if its proposer is removed and added again.
-            book.proposers.retain(|key, record| {
-                self.genesis.governance.proposer_by_key(*key).is_some()
-                    || (self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty())
-            });
-            self.proposals = book;
+            self.drop_old_proposal_records();
         }
     }
 
-    /// Cancels the hold of a pause if the agent found the target paused, because its end would undo someone else's
-    /// pause. Another agent's receipt may then show that the pause was the plan's after all (FOLD-Q7).
+    /// Drops old finished proposals whose changes cannot be in force, and the records of removed proposers.
+    fn drop_old_proposal_records(&mut self) {
+        // The book is moved out so that the closures can borrow the rest of the state.
+        let mut book = std::mem::take(&mut self.proposals);
+        book.drop_old(|proposal| {
+            self.plan_lacks_receipt(proposal) || self.end_of_late_change(proposal).is_some()
+        });
+        // Under rules 4, a disabled key stays disabled even if its proposer is removed and added again.
+        book.proposers.retain(|key, record| {
+            self.genesis.governance.proposer_by_key(*key).is_some()
+                || (self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty())
+        });
+        self.proposals = book;
+    }
+
+    /// Ends a proposal to pause a target for a limited time (a hold) if the agent found the target already
+    /// paused, because the resume after the hold would undo someone else's pause. Revives the proposal if
+    /// another agent's receipt then shows that the pause was this plan's after all (FOLD-Q7).
     fn leave_manual_pause(&mut self, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
         let now = self.now().unwrap_or_default();
         let provenance =
             self.genesis.target_index(&receipt.target).and_then(|index| self.targets.provenance(index));
-        let is_still_paused = self.newest_seq(&receipt.target) == Some(receipt.seq)
+        let is_plan_current = self.newest_seq(&receipt.target) == Some(receipt.seq)
             && provenance.is_some_and(|known| known.obsolete.is_none());
         for proposal in self.proposals.by_target.get_mut(&receipt.target).into_iter().flatten() {
             if proposal.plan != Some((receipt.seq, receipt.plan)) {
                 continue;
             }
-            if receipt.outcome == (ReceiptOutcome::Noop {})
-                && matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. })
-                && proposal.change.to == (DesiredState::Paused {})
-                && proposal.change.hold.is_some()
-            {
+            let is_timed_pause =
+                proposal.change.to == (DesiredState::Paused {}) && proposal.change.hold.is_some();
+            let is_unapplied =
+                matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. });
+            let has_ended_as_already_paused =
+                matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED);
+            if receipt.outcome == (ReceiptOutcome::Noop {}) && is_unapplied && is_timed_pause {
                 proposal.state = ProposalState::Ended { why: ALREADY_PAUSED.to_owned() };
                 proposal.updated_ms = now;
                 changes.push(proposal_change(proposal));
             } else if self.genesis.rules.restores_every_hold()
-                && is_still_paused
+                && is_plan_current
                 && receipt.outcome == (ReceiptOutcome::Applied {})
-                && matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED)
+                && has_ended_as_already_paused
             {
                 // Another agent made the pause for this plan, so follow the plan again and start its hold.
                 proposal.state = ProposalState::Planned;
@@ -163,7 +191,10 @@ impl ReplicatedState {
     fn advance_proposals(&mut self, target: &TargetId, changes: &mut Vec<FoldChange>) {
         for position in 0..self.proposals.by_target.get(target).map_or(0, Vec::len) {
             let before = &self.proposals.by_target[target][position];
-            let Some(mut after) = self.advance(before).filter(|after| after != before) else { continue };
+            let Some(mut after) = self.advance(before) else { continue };
+            if after == *before {
+                continue;
+            }
             let is_cancelled = before.state == ProposalState::Planned
                 && matches!(after.state, ProposalState::Refused { .. });
             // Report only a move to another state, not a change of its details.
@@ -263,7 +294,8 @@ impl ReplicatedState {
             .is_some_and(|(index, (_, plan))| self.targets.is_being_evaluated(index, plan))
     }
 
-    /// Checks that the author may still make this change, and returns a proposer's grant.
+    /// Checks that the author may still make this change. Returns the author's grant (the limits of a
+    /// proposer), or `None` if the author is an operator.
     fn recheck_rights(
         &self,
         proposal: &Proposal,
@@ -295,9 +327,10 @@ impl ReplicatedState {
     ) -> Result<Proposal, ProposalRefusal> {
         let grant = self.recheck_rights(proposal, facts)?;
         if facts.now > proposal.deadline_ms {
+            let skip_blast_radius = None;
             let why = if let Some(missing) = proposal.missing_approvals() {
                 format!("it lacked {missing}")
-            } else if let Err(delay) = self.check_timing(proposal, None) {
+            } else if let Err(delay) = self.check_timing(proposal, skip_blast_radius) {
                 delay.why
             } else {
                 "no plan was certified".to_owned()
@@ -309,8 +342,9 @@ impl ReplicatedState {
         Ok(updated)
     }
 
-    /// Follows a proposal's plan until it is applied. A late receipt revives a refused proposal (FOLD-Q6).
-    /// Returns the next state, or `None` if it stays the same.
+    /// Returns the next state of a proposal that has a plan, or `None` if it stays the same: applied or
+    /// holding once the plan is applied, and refused once it can no longer be. A late receipt revives a
+    /// refused proposal (FOLD-Q6).
     fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let (_, digest) = proposal.plan?;
         let target = &facts.target.id;
@@ -345,6 +379,7 @@ impl ReplicatedState {
             let freeze = ProposalRefusal::for_freeze(&self.genesis.governance, target, facts.now);
             freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |refusal| refusal.why)
         } else {
+            // Keep waiting unless the author has lost the right to make the change.
             self.lost_right(proposal)?
         };
         Some(ProposalState::Refused { why })
@@ -376,16 +411,19 @@ impl ReplicatedState {
             return None;
         }
         let index = self.genesis.target_index(&change.target)?;
-        self.way_back_obstacle(index, None, change.to, change.from)
+        let policy = None;
+        self.way_back_obstacle(index, policy, change.to, change.from)
     }
 
-    /// Returns why rules 3 give up restoring the state from before a proposal, if they do.
+    /// Returns why a proposal's change will not be rolled back: the rollback exceeds the target's limits, or
+    /// the target is in shadow mode. Returns `None` if it will be, as it always is under rules 4.
     fn reason_not_to_restore(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<String> {
         let change = &proposal.change;
         if self.genesis.rules.restores_every_hold() {
             return None;
         }
-        if let Err(refusal) = facts.check_bounds((change.to, change.from), None) {
+        let proposer_max_step = None;
+        if let Err(refusal) = facts.check_bounds((change.to, change.from), proposer_max_step) {
             return Some(refusal.why);
         }
         (facts.target.mode == PolicyMode::Shadow).then(|| "the target is in shadow mode".to_owned())
@@ -411,13 +449,16 @@ impl ReplicatedState {
             && controls.is_some_and(|controls| controls.stops().any(|(key, _)| key == KeyId::ZERO))
     }
 
-    /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7). Returns the next state,
-    /// or `None` if it stays the same.
+    /// Returns the next state of a proposal whose change lasts only for a limited time (a hold), or `None` if
+    /// it stays the same (FOLD-Q7). When the hold ends, a rollback to the earlier state becomes due, and is
+    /// retried if it fails. A rollback that is `NEVER_DUE` waits for an operator.
     fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let change = &proposal.change;
         let now = facts.now;
         let ended = |why: String| Some(ProposalState::Ended { why });
-        let has_restoring_plan = Some(facts.state.newest_plan) != proposal.plan.map(|(_, digest)| digest);
+        // Any plan after the proposal's own is its rollback.
+        let has_restoring_plan =
+            proposal.plan.is_none_or(|(_, own_plan)| own_plan != facts.state.newest_plan);
         if facts.state.state == change.from && has_restoring_plan {
             return Some(ProposalState::Restored);
         }

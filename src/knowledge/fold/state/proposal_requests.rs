@@ -67,11 +67,12 @@ impl ReplicatedState {
             let proven = findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
             // FOLD-Q8: under rules 4, a recommended size counts as a finding only if it is larger than the
             // current one.
-            let symptoms = proven.filter(|finding| {
-                finding.symptom != Symptom::Capacity
-                    || !self.genesis.rules.proposals_need_a_shortage()
-                    || self.recommends_growth(finding) != Some(false)
-            });
+            let is_size_without_growth = |finding: &Finding| {
+                finding.symptom == Symptom::Capacity
+                    && self.genesis.rules.proposals_need_a_shortage()
+                    && self.recommends_growth(finding) == Some(false)
+            };
+            let symptoms = proven.filter(|finding| !is_size_without_growth(finding));
             self.proposals.findings = symptoms.filter_map(|finding| finding.policy.clone()).collect();
         }
     }
@@ -88,8 +89,9 @@ impl ReplicatedState {
         Some(finding.observed?.low > Quantity::from_u64(size.into()))
     }
 
-    /// Returns the record that a proposal by the key `author` would start with, without changing anything
-    /// (FOLD-Q1, FOLD-Q2).
+    /// Returns the record that a proposal by the key `author` would start with, or why it would be refused,
+    /// without changing anything (FOLD-Q1, FOLD-Q2). A grant holds the limits of a proposer; an operator has
+    /// none.
     pub fn try_proposal(&self, id: Digest, author: KeyId, change: &ProposedChange) -> Verdict<Proposal> {
         if !self.genesis.rules.accepts_proposals() {
             return refuse("rules", "proposals need rules 3: see docs/upgrade.md");
@@ -98,9 +100,12 @@ impl ReplicatedState {
         let facts = self.target_facts(&change.target)?;
 
         // If a stop is the reason, use the refusal that also states when the stop ends.
-        facts.check_change(change, grant).map_err(|refusal| {
-            self.stop_refusal(&change.target).filter(|stop| stop.limit == refusal.limit).unwrap_or(refusal)
-        })?;
+        if let Err(refusal) = facts.check_change(change, grant) {
+            return Err(match self.stop_refusal(&change.target) {
+                Some(stop) if stop.limit == refusal.limit => stop,
+                Some(_) | None => refusal,
+            });
+        }
         let change = ProposedChange { finding: self.resolve_finding(change, grant)?, ..change.clone() };
         let is_shadow = facts.target.mode == PolicyMode::Shadow
             || grant.is_some_and(|grant| grant.mode == PolicyMode::Shadow);
@@ -165,7 +170,8 @@ impl ReplicatedState {
         self.targets.find_changing_targets(&self.genesis, &self.operations, self.now().unwrap_or_default())
     }
 
-    /// Checks the limits that pass with time. The blast radius is checked only if `changing` is given.
+    /// Checks the limits that waiting can lift, such as another proposal's hold on the target or a cooldown.
+    /// The limit on targets that change at the same time is checked only if `changing` is given.
     pub(super) fn check_timing(&self, proposal: &Proposal, changing: Option<&ChangingTargets>) -> Verdict {
         let target = &proposal.change.target;
         if let Some(holder) = self.proposals.holder(target) {
@@ -200,7 +206,8 @@ impl ReplicatedState {
         facts().ok_or_else(|| ProposalRefusal::new("target", format!("there is no target {id}")))
     }
 
-    /// Returns the operator or proposer with this key, if it may propose, and a proposer's grant (FOLD-Q1).
+    /// Returns the operator or proposer with this key, if it may propose a change to `target` (FOLD-Q1). For
+    /// a proposer, it also returns the grant, which holds that proposer's limits.
     pub(super) fn find_author(&self, keyid: KeyId, target: &TargetId) -> Verdict<(Party, Option<&Proposer>)> {
         if self.operations.suspended.contains(&keyid) {
             return refuse("author", "the author's key is suspended");
@@ -226,7 +233,9 @@ impl ReplicatedState {
         Ok((Party { name: format!("proposer {name}"), owner: grant.owner.clone(), keyid }, Some(grant)))
     }
 
-    /// Returns the policy or instance whose finding the proposal names, or else the one that its grant requires.
+    /// Returns the name of the policy whose finding the proposal responds to: the one that it names, or else
+    /// the one that the proposer's `only_when` requires, or `None` if there is neither. Fails if the two
+    /// differ, or if such a policy does not exist.
     pub(super) fn resolve_finding(
         &self,
         change: &ProposedChange,
@@ -301,7 +310,8 @@ impl ReplicatedState {
         let missing = proposal.missing_approvals();
 
         // Check that no approval and no required owner would be missing if every eligible operator approved.
-        let can_be_approved = proposal.shortfall(eligible.iter()) == (0, None);
+        let (missing_count, missing_owner) = proposal.shortfall(eligible.iter());
+        let can_be_approved = missing_count == 0 && missing_owner.is_none();
         if !can_be_approved {
             let table = if grant.is_some() {
                 "its [[proposer]] table"
@@ -350,17 +360,16 @@ impl ReplicatedState {
         let Some(mut proposal) = self.proposals.find(target, id).cloned() else {
             return refuse("unknown", format!("{target} has no proposal {id}"));
         };
+        // A rollback that is never due was left to an operator after a recovery.
+        let has_hold_to_end = matches!(
+            proposal.state,
+            ProposalState::Holding { .. } | ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }
+        );
         if matches!(action, ProposalAction::Approve { .. }) && proposal.needs_approval_from(&signer) {
             proposal.approved_by.push(signer);
         } else if matches!(action, ProposalAction::Reject { .. }) && proposal.is_open() {
             proposal.state = ProposalState::Refused { why: format!("operator {} rejected it", signer.name) };
-        } else if matches!(action, ProposalAction::EndHold { .. })
-            && matches!(
-                proposal.state,
-                ProposalState::Holding { .. } | ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }
-            )
-        {
-            // Roll back now. This also releases a rollback that a recovery left to an operator.
+        } else if matches!(action, ProposalAction::EndHold { .. }) && has_hold_to_end {
             proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
         } else {
             let cause = why_action_does_not_apply(action, &proposal, &signer);

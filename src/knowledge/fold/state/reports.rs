@@ -121,28 +121,14 @@ impl ReplicatedState {
             self.read_calendars(&mut closed);
 
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
+            // A selector's sum is incomplete if too few reports have all of its series. It is partial if it
+            // is incomplete, or if the selector is too new for enough reports to cover it.
             let is_incomplete =
                 |selector: &Selector| is_sum_incomplete(selector, &trusted, &awaited, &self.genesis, size);
-            let is_partial = |selector: &Selector| {
-                is_selector_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
-            };
-            let rules = self.genesis.rules;
-            // Under rules 4, a window between two exports has no series, and that is not a loss (ANA-B2).
-            let expects_values = |selector| {
-                !rules.tracks_senders()
-                    || is_selector_too_new(selector, &trusted, &self.selections, size)
-                    || closed.series.keys().any(|key| selector_matches(rules, selector, key))
-            };
-            for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
-                // MERGE-12: a conservation check balances three sums, so a part that is missing would look
-                // like a leak.
-                if let Condition::Conservation { outflow, stock, .. } = &policy.condition
-                    && [&policy.indicator.selector, outflow, stock].into_iter().any(expects_values)
-                    && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
-                {
-                    *reading = IndicatorReading::Unknown;
-                }
-            }
+            let is_too_new =
+                |selector: &Selector| is_selector_too_new(selector, &trusted, &self.selections, size);
+            let is_partial = |selector: &Selector| is_too_new(selector) || is_incomplete(selector);
+            invalidate_partial_balances(&self.genesis, &mut closed, is_too_new, is_incomplete);
 
             // FOLD-E1, FOLD-D1, FOLD-E8: evaluate plans, agents' reported states and shadow-mode plans.
             let effects =
@@ -264,6 +250,35 @@ fn reads_single_series(genesis: &Genesis) -> bool {
     let mut conditions = genesis.declarations().map(|(policy, _)| &policy.condition);
     conditions.any(|condition| matches!(condition, Condition::Conservation { .. } | Condition::Failing(_)))
         || genesis.targets.iter().any(|target| !target.seen.is_empty())
+}
+
+/// Sets the reading of each conservation check to unknown if one of its sums may lack series (MERGE-12). Such
+/// a check balances inflow, outflow and stock, so a missing part would look like a leak. The two functions
+/// return whether too few reports cover a selector, because it is new or because they lack some of its
+/// series.
+fn invalidate_partial_balances(
+    genesis: &Genesis,
+    closed: &mut MergedWindow,
+    is_too_new: impl Fn(&Selector) -> bool,
+    is_incomplete: impl Fn(&Selector) -> bool,
+) {
+    let rules = genesis.rules;
+    let is_partial = |selector: &Selector| is_too_new(selector) || is_incomplete(selector);
+    // Under rules 4, a window between two exports has no series, and that is not a loss (ANA-B2).
+    let expects_values = |selector| {
+        !rules.tracks_senders()
+            || is_too_new(selector)
+            || closed.series.keys().any(|key| selector_matches(rules, selector, key))
+    };
+    for (policy, reading) in genesis.policies.iter().zip(&mut closed.readings) {
+        let Condition::Conservation { outflow, stock, .. } = &policy.condition else { continue };
+        let inflow = &policy.indicator.selector;
+        if [inflow, outflow, stock].into_iter().any(expects_values)
+            && (is_partial(outflow) || is_partial(stock) || is_incomplete(inflow))
+        {
+            *reading = IndicatorReading::Unknown;
+        }
+    }
 }
 
 /// Returns the reading of each indicator in a closed window, and updates what the fold remembers about them.

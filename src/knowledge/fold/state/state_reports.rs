@@ -104,12 +104,12 @@ impl ReplicatedState {
     /// Recomputes whether an operator may resume the target at this index although it is not stopped, for
     /// example because it is in backoff (FOLD-S10).
     pub(super) fn update_resumable_flag(&mut self, index: usize) {
-        let is_named = || {
+        let is_listed_in_halt = || {
             self.halted_templates()
                 .values()
                 .any(|halt| halt.targets.contains(&self.genesis.targets[index].id))
         };
-        if self.targets.needs_resume(index) || is_named() {
+        if self.targets.needs_resume(index) || is_listed_in_halt() {
             self.operations.resumable.insert(index);
         } else {
             self.operations.resumable.remove(&index);

@@ -136,7 +136,9 @@ impl ReplicatedState {
         self.restore_from_previous_epoch_reusing(before, bytes, &|_| None)
     }
 
-    /// Restores a state like [`Self::restore_from_previous_epoch`], and reuses plans that are already verified.
+    /// Decodes the final state of the previous epoch, whose root is `before`, and converts it into the
+    /// initial state of the epoch of `self`, under that epoch's rules and parameters. The signatures of the
+    /// plans in `verified` are not checked again.
     pub fn restore_from_previous_epoch_reusing(
         &self,
         before: &VerifiedRoot,

@@ -93,6 +93,7 @@ impl ReplicatedState {
         }
         let seen_at = self.lagging_time(confirmation.signed_at);
         for request in &mut self.waiting.requests {
+            // Requests are numbered in log order, and a confirmation covers all up to the number `through`.
             if request.number <= confirmation.through && seen_at <= request.expires_at {
                 request.confirmed_by.insert(replica);
             }
@@ -104,7 +105,8 @@ impl ReplicatedState {
         let needed = self.committee.size().weak_quorum();
         let now = self.agreed.now();
         let is_settled = |request: &mut WaitingRequest| {
-            request.confirmed_by.len() >= needed || now > Some(request.expires_at)
+            let has_expired = now.is_some_and(|now| now > request.expires_at);
+            request.confirmed_by.len() >= needed || has_expired
         };
         for waiting in Vec::from_iter(self.waiting.requests.extract_if(.., is_settled)) {
             // Only the envelope is stored, so verify it again. Executing an expired request refuses it.

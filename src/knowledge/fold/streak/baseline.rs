@@ -49,21 +49,22 @@ impl Baseline {
         self.counted = self.counted.plus(failures);
     }
 
-    /// Returns the events between the totals `before` and these.
+    /// Returns what happened between the running totals `before` and these: whether there was a success, if
+    /// that can be known, and how many failures have not been counted yet.
     pub(super) fn since(self, before: Self) -> GapContents {
         // `streams` is a checksum of the senders' start times, and is zero without senders. A restart changes
         // it.
         let has_same_streams =
             |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
-        let failures_continue = has_same_streams(before.failures, self.failures);
+        let has_same_failure_senders = has_same_streams(before.failures, self.failures);
         // A process exports no counter of successes until its first one.
-        let has_same_senders = has_same_streams(before.successes, self.successes)
-            || (before.successes.streams == 0 && failures_continue);
+        let can_compare_successes = has_same_streams(before.successes, self.successes)
+            || (before.successes.streams == 0 && has_same_failure_senders);
         let failures = self.failures.events.saturating_sub(before.failures.events);
         GapContents {
-            has_success: has_same_senders.then_some(self.successes.events != before.successes.events),
+            has_success: can_compare_successes.then_some(self.successes.events != before.successes.events),
             failures: Quantity::from_u64(failures.into()).minus(before.counted),
-            are_failures_dated: failures_continue,
+            are_failures_dated: has_same_failure_senders,
         }
     }
 }

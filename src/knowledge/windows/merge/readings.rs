@@ -63,13 +63,20 @@ impl CountedReports<'_> {
         let treats_missing_as_zero = indicator.statistic == Statistic::Increase
             && !query.needs_sample
             && with_value().count() >= self.size.weak_quorum();
-        let zeros = if treats_missing_as_zero { std::mem::take(&mut without_samples) } else { 0 };
+        let mut zero_count = 0;
+        if treats_missing_as_zero {
+            zero_count = without_samples;
+            without_samples = 0;
+        }
+
+        // This merges whichever `value` is taken from each reading.
         let merge = |value: &dyn Fn(&ReportReading) -> Option<Interval>| {
-            let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zeros);
+            let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zero_count);
             self.merge(&mut with_value().filter_map(value).chain(zeros).collect::<Vec<_>>(), without_samples)
         };
         let ages = with_value().flat_map(|reading| reading.increases.keys().copied()).collect();
-        let increases = merge_increases(ages, |age| merge(&|reading| Some(increase_up_to(reading, age))));
+        let merge_up_to = |age| merge(&|reading| Some(increase_up_to(reading, age)));
+        let increases = merge_increases(ages, merge_up_to);
         MergedIndicator {
             outcome: merge(&|reading| reading.value),
             is_sampled: with_value().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
@@ -90,6 +97,7 @@ impl CountedReports<'_> {
         if !has_enough_reports(self.size, known.len()) {
             return Some(Millis::ZERO);
         }
+        // Sort the longest first, and skip the f that faulty replicas may have reported.
         known.sort_unstable_by(|one, other| other.cmp(one));
         Some(known.get(self.size.max_faults()).copied().unwrap_or(Millis::ZERO))
     }
@@ -105,8 +113,10 @@ impl CountedReports<'_> {
     }
 }
 
-/// Divides the lower end of the merged increase by age, youngest first (MERGE-20). `merge_up_to` merges the
-/// reports' increases up to an age. That keeps a faulty replica from making an increase look recent.
+/// Splits a counter's certain increase by the age of the period that each part covers, and returns the parts
+/// youngest first (MERGE-20). `merge_up_to` merges the reports' total increases up to an age, and each part
+/// is the difference from the previous total. That keeps a faulty replica from making an increase look
+/// recent.
 fn merge_increases(
     ages: BTreeSet<IncreaseAge>,
     merge_up_to: impl Fn(IncreaseAge) -> MergeOutcome,
