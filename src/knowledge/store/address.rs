@@ -93,6 +93,8 @@ impl DatabaseAddress {
     /// Parses a URL, and fills in missing settings from the environment, which `variable` reads.
     fn parse_in(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConnectError> {
         let (address, query) = url.split_once('?').unwrap_or((url, ""));
+
+        // Collect all of libpq's known parameters, but pass only the supported ones on to sqlx.
         let mut parameters = Parameters::new();
         let mut for_sqlx = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -109,7 +111,8 @@ impl DatabaseAddress {
         let parse =
             |pairs: &[&str]| format!("{address}?{}", pairs.join("&")).parse().map_err(ConnectError::Url);
         let mut options: PgConnectOptions = parse(&for_sqlx)?;
-        // With `hostaddr`, the host only names the server's certificate.
+        // With `hostaddr`, the host only names the server's certificate. sqlx replaces the host with that
+        // address, so parse the URL again without it.
         for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
         let without_hostaddr = parse(&for_sqlx)?;
         // A socket's directory is no server name, so the address is used instead.
@@ -160,17 +163,19 @@ impl DatabaseAddress {
             return plain.connect().await;
         }
         // This returns `Ok(None)` if the server does not offer TLS.
-        let encrypted = || tls::connect(&plain, &self.tls);
+        let connect_with_tls = || tls::connect(&plain, &self.tls);
         match self.tls.mode {
             PgSslMode::Disable if self.tls.needs_channel_binding => Err(sqlx::Error::Configuration(
                 "channel_binding=require needs TLS; remove sslmode=disable".into(),
             )),
             PgSslMode::Disable => plain.connect().await,
             PgSslMode::Allow => match plain.connect().await {
-                Err(first_error) if may_depend_on_tls(&first_error) => encrypted().await?.ok_or(first_error),
+                Err(first_error) if may_depend_on_tls(&first_error) => {
+                    connect_with_tls().await?.ok_or(first_error)
+                }
                 connected => connected,
             },
-            PgSslMode::Prefer => match encrypted().await {
+            PgSslMode::Prefer => match connect_with_tls().await {
                 Ok(Some(connection)) => Ok(connection),
                 Ok(None) => plain.connect().await,
                 Err(first_error) if may_depend_on_tls(&first_error) => {
@@ -180,7 +185,7 @@ impl DatabaseAddress {
             },
             PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull => {
                 let problem = "the URL requires TLS, but the server does not offer it; set `ssl = on` there";
-                encrypted().await?.ok_or_else(|| sqlx::Error::Configuration(problem.into()))
+                connect_with_tls().await?.ok_or_else(|| sqlx::Error::Configuration(problem.into()))
             }
         }
     }

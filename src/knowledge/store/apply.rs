@@ -94,7 +94,8 @@ impl StoreWriter {
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
 
-    /// Stores the blocks that are new, with their changes and history, and advances the applied height.
+    /// Stores the blocks that are new in one transaction, with their changes and history `records`, and
+    /// advances the applied height. `signed` is the newest view in which this replica has signed a message.
     async fn apply_without_timeout(
         &mut self,
         blocks: &[&AppliedBlock],
@@ -149,8 +150,9 @@ impl StoreWriter {
         if has_history {
             history::start_or_extend_period(&mut transaction, heights, block_times[0]..=newest.agreed_time)
                 .await?;
-            // Skip the records of the blocks that were already stored, which come first.
-            for (record, time) in records[records.len() - block_times.len()..].iter().zip(block_times) {
+            // The blocks that were already stored come first.
+            let already_stored = records.len() - block_times.len();
+            for (record, time) in records[already_stored..].iter().zip(block_times) {
                 history::insert_record(&mut transaction, record, time).await?;
             }
         }

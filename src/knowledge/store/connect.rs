@@ -325,9 +325,12 @@ async fn check_database_and_lock(
     check_server(connection).await?;
     check_tables_complete(connection, expected).await?;
     check_owner(connection, identity).await?;
-    // `|` runs both checks, because each can also reject the database.
-    let needs_migration = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
-        | has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
+    // Run both checks, because each can also reject the database.
+    let lacks_main = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?;
+    let lacks_additive =
+        has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
+    let needs_migration = lacks_main || lacks_additive;
+
     // This makes a backend that waits for a lock notice within 2 s that its client is gone. Errors are
     // ignored, because not every operating system supports it.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
@@ -487,9 +490,14 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     let to_connect_error = |error| ConnectError::Migrate(MigrateError::Execute(error));
     // A migration may scan whole tables, so only the lock timeout remains in effect.
     sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection).await.map_err(to_connect_error)?;
+    let target_version = None;
+    let skips_sql = false;
     // `run` cannot be called from a task that moves between threads: its `Acquire` is not general enough.
     for migrations in [&MIGRATIONS, &*ADDITIVE_MIGRATIONS] {
-        migrations.run_direct(None, &mut *connection, false).await.map_err(ConnectError::Migrate)?;
+        migrations
+            .run_direct(target_version, &mut *connection, skips_sql)
+            .await
+            .map_err(ConnectError::Migrate)?;
     }
     // Restore the timeout by applying the settings again. `RESET` would restore the server's default instead.
     sqlx::raw_sql(SESSION_SETTINGS).execute(connection).await.map_err(to_connect_error)?;
@@ -514,7 +522,9 @@ async fn link_epoch_genesis(
     Ok(())
 }
 
-/// Records or verifies the database's owner, and returns this process's generation number.
+/// Records this replica as the database's owner, or verifies that it is. Returns this connection's
+/// generation, a number that rises with each claim, by which an older connection detects that it has been
+/// superseded.
 async fn register_database_owner(
     connection: &mut PgConnection,
     identity: StoreIdentity,

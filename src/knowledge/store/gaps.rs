@@ -49,6 +49,7 @@ impl StoreWriter {
     }
 
     /// Records the gap up to the checkpoint, stores the checkpoint's plans, and advances the applied height.
+    /// `signed` is the newest view in which this replica has signed a message.
     async fn skip_without_timeout(
         &mut self,
         checkpoint: &StoreCheckpoint,

@@ -13,8 +13,8 @@ use crate::{
 use quorate_explain::{BlockRecord, Explanation, HistoryEntry, PolicyThresholds};
 use quorate_types::{Height, UnixMillis};
 
-/// Marks the blocks at `heights`, which span the agreed `times`, as recorded. Call it before [`insert_record`]
-/// for those blocks.
+/// Marks the blocks at `heights`, which span the agreed `times`, as recorded. Call it before
+/// [`insert_record`] for those blocks. A period is a run of consecutive blocks whose history is stored.
 pub(crate) async fn start_or_extend_period(
     connection: &mut PgConnection,
     heights: RangeInclusive<Height>,
@@ -47,15 +47,15 @@ pub(crate) async fn start_or_extend_period(
     Ok(())
 }
 
-/// Stores the history entries, thresholds and reasons of a block that ended at agreed time `now`.
+/// Stores the history entries, thresholds and reasons of a block that ended at agreed time `now`. A reason
+/// explains why a policy does or does not act, and stays current until its key changes.
 pub(crate) async fn insert_record(
     connection: &mut PgConnection,
     record: &BlockRecord,
     now: UnixMillis,
 ) -> Result<(), StatementError> {
-    for (entries, first_ordinal) in
-        record.entries.chunks(ROWS_PER_STATEMENT).zip((0..).step_by(ROWS_PER_STATEMENT))
-    {
+    let first_ordinals = (0..).step_by(ROWS_PER_STATEMENT);
+    for (entries, first_ordinal) in record.entries.chunks(ROWS_PER_STATEMENT).zip(first_ordinals) {
         insert_entries(connection, entries, first_ordinal).await?;
     }
     if let Some((since, thresholds)) = &record.thresholds {

@@ -66,7 +66,8 @@ fn column_literals<K>(rows: &BTreeMap<K, PackedRow>, of: fn(&PackedRow) -> &Spar
     rows.values().map(|row| of(row).to_sql_literal()).collect()
 }
 
-/// Stores a window's values in packed rows, indexed by series ID.
+/// Stores a window's values in packed rows, indexed by series ID. A packed row stores the values of many
+/// series as arrays, to save space.
 pub(crate) async fn insert_values(
     connection: &mut PgConnection,
     start_ms: i64,

@@ -97,12 +97,14 @@ impl StoreWriter {
             swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
 
-        let rows = with_apply_timeout(self.remove_old_rows(keep_from.plus(DAY))).await?;
-        let expired = history::remove_expired(&mut self.connection, keep_from.plus(DAY), ROWS_PER_SWEEP);
-        let rows = rows.max(with_apply_timeout(expired).await?);
-        let series = with_apply_timeout(self.remove_unused_series()).await?;
+        let oldest_day_ends = keep_from.plus(DAY);
+        let log_rows = with_apply_timeout(self.remove_old_rows(oldest_day_ends)).await?;
+        let remove_history = history::remove_expired(&mut self.connection, oldest_day_ends, ROWS_PER_SWEEP);
+        let history_rows = with_apply_timeout(remove_history).await?;
+        let series_rows = with_apply_timeout(self.remove_unused_series()).await?;
         // A deletion that reached its limit may have left rows behind.
-        swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads.has_more;
+        let has_reached_limit = log_rows.max(history_rows).max(series_rows) == ROWS_PER_SWEEP;
+        swept.has_more |= has_reached_limit || heads.has_more;
         Ok(swept)
     }
 

@@ -165,7 +165,8 @@ async fn connect_through(
     plain: PgConnectOptions,
 ) -> Result<PgConnection, sqlx::Error> {
     let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-    // An abstract socket, which only Linux has, needs no writable directory.
+    // An abstract socket, whose path starts with a NUL byte, needs no writable directory. Only Linux has
+    // them.
     let parent = if cfg!(target_os = "linux") { "\0".into() } else { env::temp_dir() };
     let directory = parent.join(format!("quorate-{random:x}"));
     if cfg!(not(target_os = "linux")) {

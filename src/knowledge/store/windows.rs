@@ -156,8 +156,15 @@ async fn insert_values(
         // Keep one value of each statistic as a plain row, because released dashboards list the statistics from
         // `window_values`.
         let mut seen_statistics = BTreeSet::new();
-        let to_pack =
-            values.extract_if(.., |(_, statistic, _)| !seen_statistics.insert(*statistic)).collect();
+        let mut to_pack = Vec::new();
+        for value @ (_, statistic, _) in std::mem::take(&mut values) {
+            let is_first = seen_statistics.insert(statistic);
+            if is_first {
+                values.push(value);
+            } else {
+                to_pack.push(value);
+            }
+        }
         packed_windows::insert_values(connection, start_ms, to_pack).await?;
     }
     for rows in values.chunks(ROWS_PER_STATEMENT) {

@@ -169,9 +169,12 @@ async fn fetch_windows(
     metrics: &[String],
     statistics: &[String],
 ) -> Result<Vec<Vec<u8>>, StatementError> {
-    // `s` is the matching series, and `w` the page's windows, of which there are fewer if there are many
-    // series. A source counts as missed if at least a third of the reports may have missed it. Values are
-    // looked up per window, because a range scan would also read all other metrics.
+    // `s` is the matching series. `w` is the page's windows, of which there are fewer if there are many
+    // series. `partial` counts the reports that may have missed any source, and `missed_sources` has, for
+    // each other report, the sources that it may have missed, as text. A source is listed in `missed` if at
+    // least a third of the reports may have missed it. `next` is the start of the next page.
+    //
+    // Values are looked up per window, because a range scan would also read all other metrics.
     sqlx::query_scalar!(
         r#"WITH s AS MATERIALIZED (
                SELECT id, source, name, attributes, resource FROM series WHERE name = ANY ($3)
@@ -231,7 +234,8 @@ async fn fetch_readings(
     period: &Range<UnixMillis>,
     step: Millis,
 ) -> Result<Vec<Vec<u8>>, StatementError> {
-    // The mean is taken of exact decimals, so that it is the same at every replica.
+    // A point has the lowest, mean and highest reading of one step. An end is null if any reading is
+    // unbounded there. The mean is taken of exact decimals, so that it is the same at every replica.
     sqlx::query_scalar!(
         r#"SELECT convert_to(json_build_object(
                'points', (SELECT coalesce(json_agg(point ORDER BY at_ms), '[]') FROM (
