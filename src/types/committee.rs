@@ -74,13 +74,11 @@ impl Committee {
     /// Returns [`CommitteeError`] if the number of keys is out of range or a key appears twice.
     pub fn new(cluster: Digest, epoch: Epoch, members: Vec<PublicKey>) -> Result<Self, CommitteeError> {
         let size = CommitteeSize::new(members.len())?;
-        let indices = (0..CommitteeSize::MAX).map(ReplicaIndex::new);
-        for (second, key) in indices.clone().zip(&members) {
-            let earlier = indices.clone().zip(&members[..second.as_usize()]);
-            for (first, other) in earlier {
-                if key == other {
-                    return Err(CommitteeError::DuplicateKey { first, second });
-                }
+        let indexed_keys = || (0..CommitteeSize::MAX).map(ReplicaIndex::new).zip(&members);
+        for (second, key) in indexed_keys() {
+            let mut earlier = indexed_keys().take(second.as_usize());
+            if let Some((first, _)) = earlier.find(|(_, other)| *other == key) {
+                return Err(CommitteeError::DuplicateKey { first, second });
             }
         }
         // In the first epoch, the root's digest is the cluster ID.

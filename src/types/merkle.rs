@@ -133,12 +133,13 @@ impl ProofTree {
         let mut levels = Vec::new();
         let mut level = leaves;
         while level.len() > 1 {
-            let pairs = level.chunks(2).filter_map(|pair| {
-                let nodes = pair.iter().copied();
-                nodes.reduce(|left, right| node_hash(&left, &right))
-            });
-            let above = pairs.collect();
-            levels.push(std::mem::replace(&mut level, above));
+            let mut above = Vec::with_capacity(level.len().div_ceil(2));
+            let (pairs, unpaired) = level.as_chunks();
+            above.extend(pairs.iter().map(|[left, right]| node_hash(left, right)));
+            // A last node without a sibling moves up unchanged.
+            above.extend_from_slice(unpaired);
+            levels.push(level);
+            level = above;
         }
         levels.push(level);
         Self { levels }
@@ -154,7 +155,7 @@ impl ProofTree {
         let mut path = Vec::with_capacity(self.levels.len());
         for level in &self.levels {
             // The last node of a level may have no sibling.
-            let sibling = index ^ 1;
+            let sibling = if index.is_multiple_of(2) { index + 1 } else { index - 1 };
             path.extend(level.get(sibling));
             index /= 2;
         }

@@ -78,7 +78,9 @@ const STATEMENT_PREFIX: &[u8] = b"quorate/1\0";
 
 #[must_use]
 pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(STATEMENT_PREFIX.len() + 1 + 32 + 8 + 1 + 8 + body.len());
+    // The kind, cluster, epoch, protocol and body length.
+    const HEADER_BYTES: usize = 1 + 32 + 8 + 1 + 8;
+    let mut bytes = Vec::with_capacity(STATEMENT_PREFIX.len() + HEADER_BYTES + body.len());
     bytes.extend_from_slice(STATEMENT_PREFIX);
     bytes.push(kind as u8);
     bytes.extend_from_slice(domain.cluster.as_bytes());

@@ -36,7 +36,8 @@ pub(super) fn is_faster(messages: &[&[u8]]) -> bool {
         && 3 * blocks().sum::<usize>() >= 2 * WIDTH * blocks().max().unwrap_or(1)
 }
 
-/// Hashes up to [`WIDTH`] messages. The digests of the unused elements are meaningless.
+/// Returns the SHA-256 digests of up to [`WIDTH`] messages, computed side by side. Element `i` of each array
+/// belongs to message `i`, and the digests of unused elements are meaningless.
 pub(super) fn sha256(messages: &[&[u8]]) -> [[u8; 32]; WIDTH] {
     let mut state = INITIAL_STATE.map(|word| [word; WIDTH]);
     let mut digests = [[0; 32]; WIDTH];
@@ -76,7 +77,8 @@ fn padded_block(message: &[u8], index: usize) -> [u8; BLOCK_BYTES] {
     block
 }
 
-/// The compression function of section 6.2.2, with the standard's names.
+/// Applies SHA-256's compression function (FIPS 180-4, section 6.2.2) to one block of each message, and
+/// updates `state`. The variables have the standard's names, and hold one element for each message.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; WIDTH]) {
     let mut schedule = [[0; WIDTH]; 64];
