@@ -79,7 +79,7 @@ impl BacktestAgent {
     }
 
     /// Polls the replicas for the newest head, runs the agent logic, and returns the receipts to submit
-    /// (BACKTEST-L5).
+    /// (BACKTEST-L5). Each of the `feeds` holds the heads and plans that one replica serves.
     pub(crate) fn poll_and_apply<'a>(
         &mut self,
         feeds: &(impl Iterator<Item = &'a Feed> + Clone),

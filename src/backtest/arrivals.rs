@@ -38,13 +38,14 @@ pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, 
     parse_with_date(bytes, work).map(|(jobs, _)| jobs)
 }
 
-/// Like [`parse`], and also returns the time of the first row, unless the file only counts from an arbitrary start.
+/// Parses a CSV file of job arrivals. Returns the jobs, with times relative to the first row, and that row's
+/// date. The date is `None` if the file's times only count from an arbitrary start.
 pub fn parse_with_date(
     bytes: &[u8],
     work: &JobDurationModel,
 ) -> Result<(Vec<WorkloadJob>, Option<UnixMillis>), TableError> {
-    let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
-    let table = CsvTable::parse(bytes, &wanted, &[TIME_COLUMN, COUNT_COLUMN])?;
+    let duration_columns: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
+    let table = CsvTable::parse(bytes, &duration_columns, &[TIME_COLUMN, COUNT_COLUMN])?;
     let columns = ArrivalColumns::from_table(&table, work)?;
     let line_error = |line, why| TableError { line, column: None, why };
     let mut rows: Vec<ArrivalRow> = Vec::new();
@@ -66,10 +67,11 @@ pub fn parse_with_date(
     }
     let first_time = UnixMillis::new(rows[0].at_ms);
     let date = (first_time >= EARLIEST_DATE).then_some(first_time);
-    expand_rows(&rows).map(|jobs| (jobs, date)).ok_or_else(|| {
+    let Some(jobs) = expand_rows(&rows) else {
         let why = format!("the rows must add up to between 1 and {MAX_JOBS} jobs");
-        line_error(table.header_line(), why)
-    })
+        return Err(line_error(table.header_line(), why));
+    };
+    Ok((jobs, date))
 }
 
 struct ArrivalColumns {
@@ -87,8 +89,9 @@ impl ArrivalColumns {
     /// Finds the count column, and the columns that the duration model names.
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let header_error = |why| TableError { line: table.header_line(), column: None, why };
+        // Each entry is a column's index, and the microseconds of work that each unit in it adds to a job.
         let mut per = Vec::new();
-        for (name, us) in &work.per {
+        for (name, us_per_unit) in &work.per {
             if !table.has_header() {
                 return Err(header_error(format!(
                     "there is no column {name}, because the file has no header row"
@@ -98,7 +101,7 @@ impl ArrivalColumns {
                 let columns = table.column_names().join(", ");
                 return Err(header_error(format!("there is no column {name}; the columns are {columns}")));
             };
-            per.push((column, *us));
+            per.push((column, *us_per_unit));
         }
         let count = table.column_index(COUNT_COLUMN);
         // A single unused column most likely holds the counts. Ignoring it would make each row one job.
@@ -119,8 +122,9 @@ impl ArrivalColumns {
     /// Parses a row's time and count, and computes the duration of its jobs, which is at least 1 ms.
     fn parse_row(&self, cells: &Cells<'_>, work: &JobDurationModel) -> Result<ArrivalRow, TableError> {
         let mut work_us = u128::from(work.base_us);
-        for (column, us) in &self.per {
-            work_us += u128::from(parse_integer(cells, *column)?) * u128::from(*us);
+        for (column, us_per_unit) in &self.per {
+            let units = parse_integer(cells, *column)?;
+            work_us += u128::from(units) * u128::from(*us_per_unit);
         }
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
             return Err(cells.build_error(None, "the job's duration is too large to represent"));

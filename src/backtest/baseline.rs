@@ -143,22 +143,33 @@ impl BaselineScenario {
     pub fn measure_clairvoyant_schedule(&self, most: u32) -> Option<BaselineResult> {
         let stride = most.div_ceil(INITIAL_POOL_SIZES_TO_TRY).max(1) as usize;
         let initial_sizes = (0..=most).step_by(stride).chain([most]);
-        let candidates = initial_sizes
-            .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
-        let feasible =
-            candidates.filter_map(|(workers, preference)| self.greedy_schedule(workers, preference));
+        let mut greedy_schedules = Vec::new();
+        for workers in initial_sizes {
+            for preference in [WorkerPreference::Busy, WorkerPreference::Idle] {
+                greedy_schedules.extend(self.greedy_schedule(workers, preference));
+            }
+        }
+        let cheapest_greedy =
+            greedy_schedules.into_iter().min_by_key(|(_, measured)| measured.account.worker_ms);
+
+        // Trimming is slow, so only the constant pool and the cheapest greedy schedule are trimmed.
+        let mut trimmed = Vec::new();
+        let constant = self.constant_schedule(most);
+        if let Some(measured) = self.run_schedule(&constant) {
+            trimmed.push(self.remove_unneeded_workers(constant, measured));
+        }
+        if let Some((schedule, measured)) = cheapest_greedy {
+            trimmed.push(self.remove_unneeded_workers(schedule, measured));
+        }
+        trimmed.into_iter().min_by_key(|measured| measured.account.worker_ms)
+    }
+
+    /// Returns a schedule that keeps `workers` workers for as long as they need to finish all jobs.
+    fn constant_schedule(&self, workers: u32) -> Schedule {
         let step_ms = self.step.as_millis().max(1);
-        let steps =
-            usize::try_from(self.measure_fixed_pool(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
-        let constant = Schedule { step_ms, workers: vec![most; steps] };
-        let constant = self.run_schedule(&constant).map(|measured| (constant, measured));
-        let greedy = feasible.min_by_key(|(_, measured)| measured.account.worker_ms);
-        // Trimming is slow, so only the cheapest greedy schedule and the constant pool are trimmed.
-        let trimmed = [constant, greedy]
-            .into_iter()
-            .flatten()
-            .map(|(schedule, measured)| self.remove_unneeded_workers(schedule, measured));
-        trimmed.min_by_key(|measured| measured.account.worker_ms)
+        let ended_ms = self.measure_fixed_pool(workers).ended_ms;
+        let steps = usize::try_from(ended_ms / step_ms + 1).unwrap_or(usize::MAX);
+        Schedule { step_ms, workers: vec![workers; steps] }
     }
 
     /// Lowers the cost of a worker schedule by removing one worker at a time, first for long periods and then
@@ -204,12 +215,16 @@ impl BaselineScenario {
         workers: u32,
         preference: WorkerPreference,
     ) -> Option<(Schedule, BaselineResult)> {
-        (1..=MAX_GREEDY_ATTEMPTS).rev().find_map(|tenths| {
-            let bound = self.settings.wait_bound.as_millis() * tenths / MAX_GREEDY_ATTEMPTS;
-            let settings = QueueSettings { wait_bound: Millis::new(bound), ..self.settings };
+        // The first attempt allows the full wait, and each later one an equal fraction less.
+        for attempts_left in (1..=MAX_GREEDY_ATTEMPTS).rev() {
+            let allowed_wait_ms = self.settings.wait_bound.as_millis() * attempts_left / MAX_GREEDY_ATTEMPTS;
+            let settings = QueueSettings { wait_bound: Millis::new(allowed_wait_ms), ..self.settings };
             let schedule = Schedule::new(&self.jobs, workers, settings, preference, self.step);
-            self.run_schedule(&schedule).map(|measured| (schedule, measured))
-        })
+            if let Some(measured) = self.run_schedule(&schedule) {
+                return Some((schedule, measured));
+            }
+        }
+        None
     }
 }
 
@@ -271,7 +286,8 @@ impl Stabilizer {
         now_ms >= self.next_ms
     }
 
-    /// Returns the size that follows from this recommendation and the recent ones.
+    /// Records a recommended pool size, and returns the size to use. It depends on all recommendations of the
+    /// last `window_ms`.
     fn apply(&mut self, now_ms: u64, recommendation: u32) -> u32 {
         self.next_ms = now_ms + AUTOSCALER_INTERVAL_MS;
         self.recommended.push_back((now_ms, recommendation));
@@ -320,24 +336,29 @@ impl TargetTrackingAutoscaler {
             return self.stabilizer.current;
         }
 
-        let is_near =
+        let current = self.stabilizer.current;
+        let is_within_tolerance =
             |percent: u64| percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
-        let wanted = |percent: u64, workers: u64| {
+        let size_for_target = |percent: u64, workers: u64| {
             u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
         };
-        let percent = busy_ms * 100 / ready_ms;
-        if percent <= self.target_percent || starting == 0 {
-            return if is_near(percent) { self.stabilizer.current } else { wanted(percent, ready) };
+        let percent_of_ready = busy_ms * 100 / ready_ms;
+        let is_already_scaling_up = percent_of_ready > self.target_percent && starting > 0;
+        if !is_already_scaling_up {
+            if is_within_tolerance(percent_of_ready) {
+                return current;
+            }
+            return size_for_target(percent_of_ready, ready);
         }
         // Count starting workers as unused, so that capacity that was already requested is not requested
         // again.
         let all = ready + starting;
-        let percent = busy_ms * 100 * ready / (ready_ms * all);
+        let percent_of_all = busy_ms * 100 * ready / (ready_ms * all);
         // The ready workers are overloaded, so the corrected utilisation must never shrink the pool.
-        if is_near(percent) || percent < self.target_percent {
-            return self.stabilizer.current;
+        if is_within_tolerance(percent_of_all) || percent_of_all < self.target_percent {
+            return current;
         }
-        wanted(percent, all).max(self.stabilizer.current)
+        size_for_target(percent_of_all, all).max(current)
     }
 }
 
@@ -413,11 +434,10 @@ impl Schedule {
         let mut released: Vec<WorkerLifetime> = Vec::new();
         for job in jobs {
             // Release workers that would be idle for longer than the start-up time.
-            let (kept, idle_too_long) =
-                lifetimes.into_iter().partition(|worker| worker.free_at + start_up > job.at_ms);
-            lifetimes = kept;
-            released.extend::<Vec<WorkerLifetime>>(idle_too_long);
+            released.extend(lifetimes.extract_if(.., |worker| worker.free_at + start_up <= job.at_ms));
             let latest_start = job.at_ms + bound;
+            // The candidates are the busy worker that becomes free first, if that is soon enough, and the
+            // worker that became idle last.
             let busy = best_worker_index(
                 &lifetimes,
                 |worker| (job.at_ms..=latest_start).contains(&worker.free_at),
@@ -444,22 +464,27 @@ impl Schedule {
             });
         }
         released.extend(lifetimes);
-        let step_ms = step.as_millis().max(1);
-        // `changes` has the difference in pool size at each step. A worker leaves one step after its last
-        // job.
-        let steps = released.iter().map(|worker| worker.free_at / step_ms + 2).max().unwrap_or(1);
-        let mut changes = vec![0_i64; usize::try_from(steps + 1).unwrap_or(usize::MAX)];
-        let index = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
-        for worker in &released {
-            changes[index(worker.requested_at)] += 1;
-            changes[index(worker.free_at) + 1] -= 1;
+        Self::from_lifetimes(&released, step.as_millis().max(1))
+    }
+
+    /// Counts the workers that exist in each step. A worker leaves in the step after its last job.
+    fn from_lifetimes(lifetimes: &[WorkerLifetime], step_ms: u64) -> Self {
+        let step_of = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
+        let leaving_step = |worker: &WorkerLifetime| step_of(worker.free_at) + 1;
+        let last_step = lifetimes.iter().map(leaving_step).max().unwrap_or(0);
+        // The schedule ends with one more step, in which the pool is empty.
+        let mut size_changes = vec![0_i64; last_step + 2];
+        for worker in lifetimes {
+            size_changes[step_of(worker.requested_at)] += 1;
+            size_changes[leaving_step(worker)] -= 1;
         }
         let mut pool_size = 0;
-        let count = |change: i64| {
+        let mut workers = Vec::with_capacity(size_changes.len());
+        for change in size_changes {
             pool_size += change;
-            u32::try_from(pool_size).unwrap_or(0)
-        };
-        Self { step_ms, workers: changes.into_iter().map(count).collect() }
+            workers.push(u32::try_from(pool_size).unwrap_or(0));
+        }
+        Self { step_ms, workers }
     }
 
     fn worker_count_at(&self, now_ms: u64) -> u32 {

@@ -193,8 +193,10 @@ impl BacktestCommittee {
                 self.schedule(now.plus(self.tick_interval), BacktestCommitteeEvent::Tick);
             }
             BacktestCommitteeEvent::Endorsed(from, endorsement) => {
-                for (_, replica) in (0..).zip(&mut self.replicas).filter(|(index, _)| *index != from.as_u16())
-                {
+                for (index, replica) in self.replicas.iter_mut().enumerate() {
+                    if index == from.as_usize() {
+                        continue;
+                    }
                     // All replicas are honest here, and a rejected endorsement would only be missing from the
                     // quorum.
                     let _ = replica.driver.handle_endorsement(from, Endorsement::clone(&endorsement));
@@ -242,6 +244,7 @@ impl BacktestCommittee {
         let payload = Payload::new(commands.collect());
         #[cfg(test)]
         self.ordered.extend_from_slice(payload.commands());
+        // Consensus is not simulated: replica 0 proposes every block, and its certificate has no signatures.
         let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
@@ -293,10 +296,13 @@ impl BacktestCommittee {
             }
             DriverOutput::Decided(decided) if is_first => {
                 let vetoes = self.replicas[me.as_usize()].driver.cycle().vetoes_in(decided.cycle);
-                let new = vetoes.filter(|vetoed| self.vetoes.insert(vetoed));
                 self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
-                self.notifications
-                    .extend(new.map(|vetoed| CommitteeNotification::Vetoed(Box::new(vetoed.clone()))));
+                for vetoed in vetoes {
+                    let is_new = self.vetoes.insert(vetoed);
+                    if is_new {
+                        self.notifications.push(CommitteeNotification::Vetoed(Box::new(vetoed.clone())));
+                    }
+                }
             }
             DriverOutput::ServeHead(head) => {
                 let number = head.document().number;

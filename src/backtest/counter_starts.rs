@@ -18,7 +18,8 @@ pub(crate) struct CounterStarts {
 }
 
 impl CounterStarts {
-    /// Converts the next answer of a run that started at `begin`.
+    /// Converts the next output of the simulated system to a batch of samples. Each counter gets a start time,
+    /// at which it was zero. `begin` is the start of the backtest.
     pub(crate) fn convert(&mut self, answer: &PlantAnswer, begin: UnixMillis, genesis: &Genesis) -> Batch {
         // Under rules 1 to 3, every counter starts with the run.
         if !genesis.rules.tracks_senders() {
@@ -28,7 +29,8 @@ impl CounterStarts {
             if sample.kind == PlantSampleKind::Gauge {
                 return begin;
             }
-            // A new counter of a known source was still zero one lookback ago. Its first start time is kept.
+            // A counter that appears after its source's first answer was still zero `longest_hold` ago. Once
+            // a counter has a start time, it keeps it.
             let absent_at = sample.measured_at(answer.now_ms).minus(genesis.parameters.longest_hold);
             let start = if self.sources.contains(&sample.source) { absent_at.max(begin) } else { begin };
             *self.starts.entry(sample.series_key()).or_insert(start)

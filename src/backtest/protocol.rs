@@ -236,10 +236,10 @@ impl PlantAnswer {
 /// Describes a JSON syntax error and quotes the offending text, which is often a startup message or a number
 /// such as NaN.
 fn describe_syntax_error(why: &str, bytes: &[u8], column: usize) -> String {
-    let there: String = String::from_utf8_lossy(bytes.get(column.saturating_sub(1)..).unwrap_or_default())
-        .chars()
-        .take(40)
-        .collect();
+    const MAX_QUOTED_CHARS: usize = 40;
+    let offset = column.saturating_sub(1); // Columns start at 1.
+    let rest_of_line = String::from_utf8_lossy(bytes.get(offset..).unwrap_or_default());
+    let there: String = rest_of_line.chars().take(MAX_QUOTED_CHARS).collect();
     format!(
         "{why} at {there:?}; the plant (the simulated system) must write only answers to standard \
              output, one JSON object per line"

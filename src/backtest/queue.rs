@@ -131,19 +131,28 @@ impl QueuePlant {
         self.advance_clock(until);
     }
 
-    /// Scales the pool to `wanted` workers (BACKTEST-Q3).
+    /// Scales the pool to `wanted` workers, not counting those that are draining (BACKTEST-Q3).
     pub fn scale_to(&mut self, wanted: u32) {
         let wanted = wanted as usize;
-        let staying = |workers: &[PoolWorker]| {
-            workers.iter().filter(|worker| !matches!(worker, PoolWorker::Draining { .. })).count()
-        };
-        if staying(&self.workers) == wanted {
+        let current =
+            self.workers.iter().filter(|worker| !matches!(worker, PoolWorker::Draining { .. })).count();
+        if current == wanted {
             return;
         }
         self.totals.changes += 1;
-        let mut surplus = staying(&self.workers).saturating_sub(wanted);
-        // Remove the newest first. The most recently requested workers are at the end of the list.
-        for can_leave in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {
+        if current > wanted {
+            self.remove_workers(current - wanted);
+        } else {
+            self.add_workers(wanted - current);
+        }
+        self.process_due_events();
+    }
+
+    /// Removes `surplus` workers: first starting ones, then idle ones, and then busy ones, which drain until
+    /// their job ends. Within each kind, the newest goes first.
+    fn remove_workers(&mut self, mut surplus: usize) {
+        let can_leave_at_once: [fn(&PoolWorker) -> bool; 2] = [PoolWorker::is_starting, PoolWorker::is_idle];
+        for can_leave in can_leave_at_once {
             for index in (0..self.workers.len()).rev() {
                 if surplus > 0 && can_leave(&self.workers[index]) {
                     self.workers.remove(index);
@@ -151,7 +160,6 @@ impl QueuePlant {
                 }
             }
         }
-        // Busy workers are removed last, each after its job.
         for worker in self.workers.iter_mut().rev() {
             if let PoolWorker::Busy { until, work_ms } = *worker
                 && surplus > 0
@@ -160,8 +168,10 @@ impl QueuePlant {
                 surplus -= 1;
             }
         }
-        // When scaling up, draining workers stay before any new ones are requested.
-        let mut missing = wanted.saturating_sub(staying(&self.workers));
+    }
+
+    /// Adds `missing` workers. Draining workers are kept before any new ones are requested.
+    fn add_workers(&mut self, mut missing: usize) {
         for worker in &mut self.workers {
             if let PoolWorker::Draining { until, work_ms } = *worker
                 && missing > 0
@@ -172,7 +182,6 @@ impl QueuePlant {
         }
         let ready_at = self.now + self.settings.start_up.as_millis(); // BACKTEST-Q2
         self.workers.extend(std::iter::repeat_n(PoolWorker::Starting { ready_at }, missing));
-        self.process_due_events();
     }
 
     /// Returns whether every job has finished (BACKTEST-Q5).
@@ -257,17 +266,20 @@ impl QueuePlant {
         let totals = &mut self.totals;
         // Finish the due jobs and start-ups. A draining worker leaves with its job.
         self.workers.retain_mut(|worker| {
-            let Some((_, work_ms)) = worker.current_job().filter(|(until, _)| *until <= now) else {
-                if worker.next_state_change_time().is_some_and(|at| at <= now) {
-                    *worker = PoolWorker::Idle; // It has finished starting.
-                }
-                return true;
-            };
-            totals.completed += 1;
-            totals.completed_work_ms += work_ms;
-            let stays = matches!(worker, PoolWorker::Busy { .. });
-            *worker = PoolWorker::Idle;
-            stays
+            if let Some((ends_at, work_ms)) = worker.current_job()
+                && ends_at <= now
+            {
+                totals.completed += 1;
+                totals.completed_work_ms += work_ms;
+                let stays = matches!(worker, PoolWorker::Busy { .. });
+                *worker = PoolWorker::Idle;
+                return stays;
+            }
+            let has_started = worker.next_state_change_time().is_some_and(|at| at <= now);
+            if has_started {
+                *worker = PoolWorker::Idle;
+            }
+            true
         });
         // Then admit the arrivals, and give waiting jobs to idle workers.
         while let Some(job) = self.next_job().copied().filter(|job| job.at_ms <= now) {

@@ -227,6 +227,31 @@ impl ReplayLoop {
         });
     }
 
+    /// Adds an event for each symptom that started or ended in a control cycle, and updates `self.firing`, the
+    /// set of policies that have a symptom.
+    fn record_symptom_changes(&mut self, result: &CycleResult, at_ms: UnixMillis) {
+        let ReplayOutcome { events, totals, .. } = &mut self.outcome;
+        let mut push_event = |policy: &str, kind, text| {
+            events.push(ReplayEvent { at_ms, policy: policy.to_owned(), kind, text, cooldown: Millis::ZERO });
+        };
+        let mut with_symptom: BTreeSet<&str> = self.committee.policies_with_symptom().collect();
+        for finding in &result.findings {
+            let Some(name) = finding.policy.as_deref() else { continue };
+            with_symptom.insert(name);
+            // A capacity model has a finding in every window, so that finding starts nothing.
+            let can_fire =
+                finding.symptom.certainty() == Certainty::Proven && finding.symptom != Symptom::Capacity;
+            let has_started = can_fire && self.firing.insert(name.to_owned());
+            if has_started && let Some(policy) = self.genesis.policy(name) {
+                push_event(name, ReplayEventKind::Fired, describe_symptom(policy, finding));
+                totals_of(totals, name).fired += 1;
+            }
+        }
+        for name in self.firing.extract_if(.., |name| !with_symptom.contains(name.as_str())) {
+            push_event(&name, ReplayEventKind::Cleared, "the symptom ended".to_owned());
+        }
+    }
+
     /// Adds the symptoms that started or ended in a control cycle and its plans to the events and the totals.
     fn record_cycle(&mut self, result: &CycleResult) {
         let window = self.genesis.parameters.window;
@@ -235,33 +260,12 @@ impl ReplayLoop {
         if at_ms > self.end {
             return;
         }
-        // Earlier steps are no longer needed. A window without a step is a gap in the recording.
+        // `fed` holds the end times of the recorded steps, and those before this window are no longer needed.
         self.fed = self.fed.split_off(&at_ms);
+        // A window without a step is a gap in the recording.
         let is_recorded = self.fed.contains(&at_ms);
+        self.record_symptom_changes(result, at_ms);
         let ReplayOutcome { events, totals, .. } = &mut self.outcome;
-        let mut push = |policy: &str, kind, text| {
-            let is_plan = matches!(kind, ReplayEventKind::Plan { .. });
-            let cooldown = if is_plan { longest_cooldown(&self.genesis, policy) } else { None };
-            let cooldown = cooldown.unwrap_or(Millis::ZERO);
-            events.push(ReplayEvent { at_ms, policy: policy.to_owned(), kind, text, cooldown });
-        };
-        let mut lasting: BTreeSet<&str> = self.committee.policies_with_symptom().collect();
-        for finding in &result.findings {
-            let Some(name) = finding.policy.as_deref() else { continue };
-            lasting.insert(name);
-            // A capacity model has a finding in every window.
-            if finding.symptom.certainty() == Certainty::Proven
-                && finding.symptom != Symptom::Capacity
-                && self.firing.insert(name.to_owned())
-                && let Some(policy) = self.genesis.policy(name)
-            {
-                push(name, ReplayEventKind::Fired, describe_symptom(policy, finding));
-                totals_of(totals, name).fired += 1;
-            }
-        }
-        for name in self.firing.extract_if(.., |name| !lasting.contains(name.as_str())) {
-            push(&name, ReplayEventKind::Cleared, "the symptom ended".to_owned());
-        }
         if is_recorded {
             for name in &self.firing {
                 totals_of(totals, name).firing_ms += window.as_millis();
@@ -273,11 +277,9 @@ impl ReplayLoop {
                 | PolicyDecision::TookBack { target, from, to } => {
                     let limits = self.genesis.target(target).map(|target| target.kind.limits());
                     let text = format!("{target}: {}", describe_change(*from, *to, limits.as_ref()));
-                    push(
-                        policy,
-                        ReplayEventKind::Plan { target: target.clone(), from: *from, to: *to },
-                        text,
-                    );
+                    let kind = ReplayEventKind::Plan { target: target.clone(), from: *from, to: *to };
+                    let cooldown = longest_cooldown(&self.genesis, policy).unwrap_or(Millis::ZERO);
+                    events.push(ReplayEvent { at_ms, policy: policy.clone(), kind, text, cooldown });
                     totals_of(totals, policy).plans += 1;
                 }
                 PolicyDecision::Held { why } if is_recorded && self.firing.contains(policy) => {

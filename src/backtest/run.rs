@@ -4,7 +4,7 @@
 //! It does no I/O and starts no process; a [`BacktestPlant`] is a single function. Invariant: the committee
 //! never receives a sample before the end of the step in which it was measured.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use crate::{
     agent::BacktestAgent,
@@ -153,8 +153,9 @@ pub fn run(
     })
 }
 
-/// Like [`run`], from the start of the window that contains `start`. Also passes every change of the replicated state and
-/// every veto to `watch`.
+/// Runs a backtest against `plant`, the simulated system, from the start of the window that contains `start`. In
+/// each step, the plant receives the targets' desired states and returns its metrics. `watch` receives every
+/// event, change of the replicated state and veto. The result has a digest of the whole run.
 pub fn run_from(
     start: UnixMillis,
     genesis: &Genesis,
@@ -228,7 +229,7 @@ struct BacktestCluster {
     committee: BacktestCommittee,
     agents: Vec<BacktestAgent>,
     /// The scheduled polls, by time and by the shard whose agents poll.
-    polls: BTreeMap<(UnixMillis, Shard), ()>,
+    polls: BTreeSet<(UnixMillis, Shard)>,
     plans: u64,
     digest: Digest,
 }
@@ -249,7 +250,7 @@ impl BacktestCluster {
                 CommitteeOutput::Everything,
             )?,
             agents: BacktestAgent::create_agents(genesis, &root),
-            polls: BTreeMap::new(),
+            polls: BTreeSet::new(),
             plans: 0,
             digest: genesis.digest(),
         })
@@ -267,19 +268,20 @@ impl BacktestCluster {
     fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(BacktestDetail<'_>)) {
         loop {
             let next_event_at = self.committee.next_event_at();
-            let next_poll = self.polls.first_key_value().map(|((at, shard), ())| (*at, *shard));
-            match next_poll {
-                // An agent's poll runs before a committee event with the same time.
-                Some((at, shard)) if at <= next_event_at && at <= until => {
-                    self.polls.remove(&(at, shard));
-                    self.run_agent_polls(at, shard);
-                }
-                Some(_) | None if next_event_at <= until => {
-                    for notification in self.committee.advance() {
-                        self.handle_notification(&notification, next_event_at, watch);
-                    }
-                }
-                Some(_) | None => return,
+            // An agent's poll runs before a committee event with the same time.
+            if let Some(&(poll_at, shard)) = self.polls.first()
+                && poll_at <= next_event_at
+                && poll_at <= until
+            {
+                self.polls.pop_first();
+                self.run_agent_polls(poll_at, shard);
+                continue;
+            }
+            if next_event_at > until {
+                return;
+            }
+            for notification in self.committee.advance() {
+                self.handle_notification(&notification, next_event_at, watch);
             }
         }
     }
@@ -308,7 +310,7 @@ impl BacktestCluster {
             }
             CommitteeNotification::Vetoed(vetoed) => watch(BacktestDetail::Vetoed(since, vetoed)),
             CommitteeNotification::Head(shard) => {
-                self.polls.insert((now.plus(POLL_INTERVAL), *shard), ());
+                self.polls.insert((now.plus(POLL_INTERVAL), *shard));
             }
             CommitteeNotification::Changed(change) => {
                 watch(BacktestDetail::Changed(change));

@@ -22,6 +22,12 @@ const MINIMUM_PERCENTS: [u32; 4] = [25, 50, 75, 100];
 /// The number of times that each setting is tuned in turn.
 const ROUNDS: usize = 2;
 
+/// Returns [`TARGETS`], followed by targets that each are 1.5 times the previous one, up to [`MAX_TARGET`].
+fn candidate_targets() -> impl Iterator<Item = u64> {
+    let larger = std::iter::successors(TARGETS.last().copied(), |target| Some(target * 3 / 2)).skip(1);
+    TARGETS.into_iter().chain(larger).take_while(|target| *target <= MAX_TARGET)
+}
+
 /// The settings of the queue-length rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueLengthSettings {
@@ -68,16 +74,17 @@ impl<'a> QueueLengthSearch<'a> {
         Self { scenario, initial, bounds, results: BTreeMap::new() }
     }
 
-    /// Tunes only the target. The window and the minimum keep their defaults.
+    /// Searches for the best target of jobs per worker, from small to large. The scale-down window and the
+    /// minimum size keep their defaults. Returns the best settings and their result.
     pub fn tune_target(&mut self) -> (QueueLengthSettings, BaselineResult) {
+        const MAX_MISSES_IN_A_ROW: u32 = 2;
+        const ONE_JOB_PER_WORKER: u64 = 100;
         let scale_down_window = Millis::new(SCALE_DOWN_STABILIZATION_MS);
         let (min, _) = self.bounds;
         let mut best = QueueLengthSettings { target_hundredths: TARGETS[0], scale_down_window, min };
-        let larger = std::iter::successors(TARGETS.last().copied(), |target| Some(target * 3 / 2));
+        // A miss is a target that causes more violations than the best one, or changes nothing.
         let mut misses_in_a_row = 0;
-        for target_hundredths in
-            TARGETS.into_iter().chain(larger.skip(1)).take_while(|target| *target <= MAX_TARGET)
-        {
+        for target_hundredths in candidate_targets() {
             let next = QueueLengthSettings { target_hundredths, ..best };
             let next_result = self.measure(next);
             let best_result = self.measure(best);
@@ -87,7 +94,7 @@ impl<'a> QueueLengthSearch<'a> {
             best = self.best_of(best, [next]);
             // Larger targets would only delay jobs further, or leave the pool at its minimum. Those up to one
             // job per worker are always tried.
-            if misses_in_a_row >= 2 && target_hundredths > 100 {
+            if misses_in_a_row >= MAX_MISSES_IN_A_ROW && target_hundredths > ONE_JOB_PER_WORKER {
                 break;
             }
         }
@@ -95,7 +102,8 @@ impl<'a> QueueLengthSearch<'a> {
         (best, self.measure(best))
     }
 
-    /// Tunes the window, the minimum and the target in turn.
+    /// Tunes the scale-down window, the minimum size and the target of jobs per worker in turn. Returns the
+    /// best settings and their result.
     pub fn tune_all(&mut self) -> (QueueLengthSettings, BaselineResult) {
         let (mut best, _) = self.tune_target();
         let (lowest, highest) = self.bounds;
@@ -142,18 +150,22 @@ impl<'a> QueueLengthSearch<'a> {
             .unwrap_or(first)
     }
 
-    /// Returns the median result of these settings over the phases of the rule's tick. Results are cached.
+    /// Runs the scenario with these settings, and returns a cached result if there is one. The result depends
+    /// on when the autoscaler first runs, so this tries each time in [`PHASES_MS`] and takes the median.
     fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
         let (_, max) = self.bounds;
-        let at_phase = |next_ms| {
+        let run_with_first_tick_at = |first_tick_ms| {
             let default = Stabilizer::new(self.initial, (settings.min, max));
-            let stabilizer =
-                Stabilizer { next_ms, window_ms: settings.scale_down_window.as_millis(), ..default };
+            let stabilizer = Stabilizer {
+                next_ms: first_tick_ms,
+                window_ms: settings.scale_down_window.as_millis(),
+                ..default
+            };
             let mut rule = QueueLengthRule { target_hundredths: settings.target_hundredths, stabilizer };
             self.scenario.measure(self.initial, &mut rule)
         };
         *self.results.entry(settings).or_insert_with(|| {
-            let mut results = PHASES_MS.map(at_phase);
+            let mut results = PHASES_MS.map(run_with_first_tick_at);
             results.sort_by_key(rank);
             results[results.len() / 2]
         })

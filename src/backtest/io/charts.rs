@@ -53,7 +53,9 @@ impl BacktestCharts {
     pub fn record(&mut self, change: &FoldChange) {
         if let FoldChange::WindowClosed(window) = change {
             let start = window.window.start(self.genesis.parameters.window);
-            self.period.get_or_insert(start..start).end = window.closed_at;
+            // The charted period runs from the first window's start until the newest one closed.
+            let period = self.period.get_or_insert(start..start);
+            period.end = window.closed_at;
             for (series, reading) in self.readings.iter_mut().zip(&window.readings) {
                 if let Some(value) = reading.value() {
                     series.push(start, value);

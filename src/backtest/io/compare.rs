@@ -47,7 +47,8 @@ pub fn measure_export_intervals<E: From<SettingsError>>(
 }
 
 /// Measures each baseline: target tracking, queue length, static pools, a schedule with perfect foresight, and
-/// the total job time without any idle workers.
+/// the total job time without any idle workers. `initial` is the pool's first size, and `bounds` are its minimum
+/// and maximum. `on_progress` receives the name of each slow search, and `on_row` each result.
 pub fn measure_baselines<E>(
     scenario: &BaselineScenario,
     initial: u32,
@@ -160,7 +161,7 @@ impl fmt::Display for ComparisonRow {
         let minutes = number(self.violation_minutes);
         let wait = number(self.longest_wait_s);
         let changes = number(self.changes);
-        // The row for the work alone has no violations either, but it has hours and no `why`.
+        // A row with a reason and no violation count was never measured, so its hours mean nothing.
         let is_missing = self.why.is_some() && self.violation_minutes.is_none();
         let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
         write!(f, "{:<40} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;

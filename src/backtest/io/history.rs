@@ -101,18 +101,9 @@ pub async fn replay(
     let mut replayed_windows = 0;
     let mut incomplete_windows = 0;
     while let Some(since) = next {
-        let mut windows = BTreeMap::new();
-        // The first group of metrics decides where this page ends. The others are read up to the same time.
-        next = reader.read_page(&groups[0], since..until, &mut windows).await?;
-        let end = next.unwrap_or(until);
-        for metrics in &groups[1..] {
-            let mut rest = Some(since);
-            while let Some(since) = rest {
-                rest = reader.read_page(metrics, since..end, &mut windows).await?;
-            }
-        }
-        // The newest window may be stored between two requests, and would then lack some metrics.
-        for (stored, _) in windows.into_values().filter(|(_, requests)| *requests == groups.len()) {
+        let (windows, next_start) = reader.read_complete_windows(&groups, since..until).await?;
+        next = next_start;
+        for stored in windows {
             check_answerable(replays, &stored)?;
             incomplete_windows += usize::from(stored.has_unknown || !stored.missed.is_empty());
             let step = stored.into_step(window, &mut replays.coverage);
@@ -126,8 +117,8 @@ pub async fn replay(
         });
         return Err(HistoryError::Empty { available });
     };
-    let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis())
-        .saturating_sub(replayed_windows);
+    let windows_in_period = replayed.end.since(replayed.start).as_millis() / window.as_millis();
+    let missing = windows_in_period.saturating_sub(replayed_windows);
     warn_about_unknown_windows(replays, usize::try_from(missing).unwrap_or(usize::MAX), incomplete_windows);
     warn_about_unselected_series(replays, in_force);
     Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
@@ -207,6 +198,28 @@ fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
 }
 
 impl HistoryReader {
+    /// Reads the first windows of `period`, with the metrics of all `groups`. Returns them, and the time at
+    /// which to continue if the period has more.
+    async fn read_complete_windows(
+        &mut self,
+        groups: &[String],
+        period: Range<UnixMillis>,
+    ) -> Result<(Vec<StoredStatistics>, Option<UnixMillis>), HistoryError> {
+        let mut windows = BTreeMap::new();
+        // The first group of metrics decides where this page ends. The others are read up to the same time.
+        let next_start = self.read_page(&groups[0], period.clone(), &mut windows).await?;
+        let end = next_start.unwrap_or(period.end);
+        for metrics in &groups[1..] {
+            let mut unread_from = Some(period.start);
+            while let Some(since) = unread_from {
+                unread_from = self.read_page(metrics, since..end, &mut windows).await?;
+            }
+        }
+        // The newest window may be stored between two requests, and would then lack some metrics.
+        let complete = windows.into_values().filter(|(_, pages)| *pages == groups.len());
+        Ok((complete.map(|(stored, _)| stored).collect(), next_start))
+    }
+
     /// Adds one page to `windows`, which also counts the pages that had each window. Returns the start of the
     /// next page.
     async fn read_page(
@@ -225,10 +238,11 @@ impl HistoryReader {
                 keys.insert(id, key);
             }
         }
-        let period = period.start..page.next.map_or(period.end, |next| next.min(period.end));
+        let page_end = page.next.map_or(period.end, |next| next.min(period.end));
+        let page_period = period.start..page_end;
         for StoredWindow { start_ms, index, missed, has_unknown, values } in page.windows {
             let window = WindowIndex::new(index);
-            if window.start(self.window) != start_ms || !period.contains(&start_ms) {
+            if window.start(self.window) != start_ms || !page_period.contains(&start_ms) {
                 return Err(HistoryError::WindowChanged { start: start_ms, wanted: self.window });
             }
             let empty = || (StoredStatistics { window, series: BTreeMap::new(), missed, has_unknown }, 0);
@@ -248,7 +262,7 @@ impl HistoryReader {
             }
         }
         // A cursor that does not advance, or lies beyond the requested period, ends the paging.
-        Ok(page.next.filter(|next| period.start < *next && *next == period.end))
+        Ok(page.next.filter(|next| period.start < *next && *next <= period.end))
     }
 
     /// Fetches a page from the first replica that can serve it.

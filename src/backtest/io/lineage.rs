@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt::Display,
     fs,
-    io::{self, BufRead as _, Read as _},
+    io::{self, BufRead, Read as _},
     path::{Path, PathBuf},
 };
 
@@ -60,23 +60,7 @@ impl LineageRecording {
 
     /// Reads a file that has one JSON document per line, or pretty-printed documents that span several lines.
     fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
-        let mut input = table_file::open(path)?;
-        match input.fill_buf()? {
-            // A byte-order mark of UTF-8 is skipped. One of UTF-16 means that the whole file must be
-            // converted.
-            [0xef, 0xbb, 0xbf, ..] => input.consume(3),
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                let mut bounded = input.take(MAX_DOCUMENT_BYTES);
-                let text = text_file::read_from(&mut bounded);
-                if bounded.limit() == 0 {
-                    return Err(io::Error::other(
-                        "the file is UTF-16 and larger than 256 MiB; save it as UTF-8",
-                    ));
-                }
-                input = Box::new(io::Cursor::new(text?));
-            }
-            _ => {}
-        }
+        let mut input = open_as_utf8(path)?;
         let mut text = Vec::new();
         let mut is_first_content = true;
         for line in 1_u64.. {
@@ -139,6 +123,26 @@ impl LineageRecording {
             }
         }
     }
+}
+
+/// Opens a file as UTF-8 text without a byte-order mark. A UTF-16 file is converted in memory.
+fn open_as_utf8(path: &Path) -> io::Result<Box<dyn BufRead>> {
+    const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+    const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
+    let mut input = table_file::open(path)?;
+    let start = input.fill_buf()?;
+    if UTF16_MARKS.iter().any(|mark| start.starts_with(mark)) {
+        let mut bounded = input.take(MAX_DOCUMENT_BYTES);
+        let text = text_file::read_from(&mut bounded);
+        if bounded.limit() == 0 {
+            return Err(io::Error::other("the file is UTF-16 and larger than 256 MiB; save it as UTF-8"));
+        }
+        return Ok(Box::new(io::Cursor::new(text?)));
+    }
+    if start.starts_with(UTF8_MARK) {
+        input.consume(UTF8_MARK.len());
+    }
+    Ok(input)
 }
 
 #[cfg(test)]

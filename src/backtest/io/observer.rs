@@ -108,7 +108,8 @@ impl RunObserver {
         }
     }
 
-    /// Records a finding, and returns a line if a bottleneck starts with it.
+    /// Records a finding of a policy that sizes a pool. Returns a line to print if the finding is the first to
+    /// show a bottleneck, which is a limit that more workers would not lift.
     pub fn record_finding(
         &mut self,
         after: Millis,
@@ -117,11 +118,14 @@ impl RunObserver {
     ) -> Option<BottleneckLine> {
         let policy = genesis.policy(finding.policy.as_ref()?).filter(|policy| sizes_a_pool(policy))?;
         // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
-        if finding.symptom != Symptom::Capacity || finding.against <= Some(Quantity::ZERO) {
+        let has_bottleneck = finding.symptom == Symptom::Capacity
+            && finding.against.is_some_and(|needed| needed > Quantity::ZERO);
+        if !has_bottleneck {
             self.limited.remove(&policy.name);
             return None;
         }
-        self.limited.insert(policy.name.clone()).then(|| BottleneckLine {
+        let is_new = self.limited.insert(policy.name.clone());
+        is_new.then(|| BottleneckLine {
             after_ms: after.as_millis(),
             policy: policy.name.clone(),
             text: describe_symptom(policy, finding),
@@ -154,6 +158,12 @@ impl RunObserver {
         }
     }
 
+    /// Returns the longest time without a sample of a metric, up to now, or `None` if it never had one.
+    fn longest_pause(&self, metric: &str) -> Option<Millis> {
+        let (last_sample_at, longest_earlier_pause) = self.times.get(metric)?;
+        Some(self.now.since(*last_sample_at).max(*longest_earlier_pause))
+    }
+
     /// Returns the policies that have made no plan so far.
     pub fn idle_policies(&self) -> Vec<IdlePolicy> {
         let describe = |policy: &String, last: &PolicyDecision| match self.vetoes.get(policy) {
@@ -176,20 +186,21 @@ impl RunObserver {
                 let policy = &policy.name;
                 let name = &indicator.selector.name;
                 let text = name.escape_debug();
-                // The value is the metric's longest pause, including the current one.
-                match self.times.get(name).map(|(last, pause)| self.now.since(*last).max(*pause)) {
+                let is_gauge = self.gauges.contains(name);
+                // The statistic `Last` needs a gauge, and a model's other inputs need counters.
+                let needs_gauge = indicator.statistic == Statistic::Last;
+                match self.longest_pause(name) {
                     None => warnings.push(format!(
                         "policy {policy} reads {text}, which the plant never sent{}",
                         suggestion_suffix(name, self.times.keys().map(String::as_str))
                     )),
-                    // The statistic `Last` needs a gauge, and a model's other inputs need counters.
-                    Some(_) if self.gauges.contains(name) != (indicator.statistic == Statistic::Last) => {
-                        let needed = if self.gauges.contains(name) { "a counter" } else { "a gauge" };
+                    Some(_) if is_gauge != needs_gauge => {
+                        let needed = if needs_gauge { "a gauge" } else { "a counter" };
                         warnings.push(format!(
                             "policy {policy} cannot read {text}, because it needs {needed} there"
                         ));
                     }
-                    Some(pause) if indicator.statistic == Statistic::Last && pause > MAX_SILENCE => {
+                    Some(pause) if needs_gauge && pause > MAX_SILENCE => {
                         warnings.push(format!(
                             "policy {policy} could not resize its pool while {text} had no samples for {}; export \
                              this gauge even when it is 0",

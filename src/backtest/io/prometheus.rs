@@ -121,6 +121,8 @@ impl PrometheusReader {
         // A step must lie within one window of each replay.
         let windows = geneses.iter().map(|genesis| genesis.parameters.window.as_millis());
         let step = Millis::new(windows.fold(0, greatest_common_divisor));
+        // The period is fetched in pages. `next` and `end` count steps since 1970, and `steps` is the length
+        // of the next page.
         let mut next = WindowIndex::from_time(replays.requested.start, step).index();
         let end = WindowIndex::from_time(replays.requested.end, step).index();
         let mut steps = FIRST_PAGE_STEPS;
@@ -237,8 +239,10 @@ impl PrometheusReader {
         for (Gauge { source, query, recent, .. }, times, response) in responses {
             for at in times {
                 // A server without any scrape was not running, so the watcher's request would have failed.
-                let scraped = scrapes.as_ref().map(|scrapes| any_scrape.read(scrapes, at, recent));
-                if scraped.and_then(Result::ok).is_none_or(|count| count.is_empty()) {
+                let has_scrapes = scrapes.as_ref().is_some_and(|scrapes| {
+                    any_scrape.read(scrapes, at, recent).is_ok_and(|count| !count.is_empty())
+                });
+                if !has_scrapes {
                     recent.record_failure(at);
                 }
                 match query.read(&response, at, recent) {
@@ -276,7 +280,10 @@ impl PrometheusReader {
         );
         let mut all = Vec::new();
         for query in queries {
-            let range_seconds = end_seconds + 1 - period.start.minus(query.lead(lookback)).as_millis() / 1000;
+            // Some queries also need samples from before the period.
+            let start_seconds = period.start.minus(query.lead(lookback)).as_millis() / 1000;
+            // A range selector excludes its start, so it gets one more second.
+            let range_seconds = end_seconds + 1 - start_seconds;
             let mut results = QueryResults::default();
             for selector in &query.selectors {
                 let expression = format!("{selector}[{range_seconds}s]");
@@ -342,7 +349,9 @@ impl PrometheusReader {
         let coverage = replays.coverage.by_selector(&replays.file);
         let is_missing = |query: &&MetricQuery| {
             let of_metric = coverage.iter().filter(|covered| covered.selector.name == query.metric);
-            of_metric.map(|covered| covered.series).max() == Some(0)
+            // This is `None` for a metric that only the baseline reads.
+            let most_series = of_metric.map(|covered| covered.series).max();
+            most_series == Some(0)
         };
         let missing: Vec<_> = queries.iter().filter(is_missing).take(MAX_SUGGESTIONS).collect();
         if missing.is_empty() {
@@ -371,7 +380,8 @@ impl PrometheusReader {
     }
 }
 
-/// Finds the name that an exporter gives `metric`, with a suffix that fits how it is read. A similar name is another metric.
+/// Finds `metric` among the server's `names`. Exporters replace its dots, and append a unit and a suffix for its
+/// type. The `statistics` that policies read determine which types are possible.
 fn find_exported_name<'a>(metric: &str, statistics: &[Statistic], names: &'a [String]) -> Option<&'a str> {
     const UNITS: [&str; 5] = ["", "_seconds", "_milliseconds", "_bytes", "_ratio"];
     let suffixes: &[&str] = if statistics.iter().any(|statistic| statistic.quantile().is_some()) {

@@ -71,6 +71,7 @@ impl Replays {
     /// Ends the replays. Returns the outcomes of the policy file and of the baseline, which is empty if there is none.
     pub fn finish(&mut self) -> [ReplayOutcome; 2] {
         self.warn_about_witnesses();
+        // The first worker replays the policy file and holds the charts. A second one replays the baseline.
         let mut results = self.running.drain(..).map(ReplayWorker::finish);
         // If no data arrived, no replay was started.
         let (file, charts) = results.next().unwrap_or_else(|| (ReplayOutcome::default(), self.charts.take()));
@@ -84,30 +85,43 @@ impl Replays {
     /// Returns warnings about series that were not recorded, or only in part.
     pub fn coverage_warnings(&self) -> Vec<String> {
         let all = self.coverage.by_selector(&self.file);
-        let baseline = self.baseline.iter().flat_map(|baseline| self.coverage.by_selector(baseline));
-        let missing = all.iter().cloned().chain(baseline).filter(|coverage| coverage.series == 0);
-        let missing: BTreeSet<_> = missing.map(|coverage| coverage.text).collect();
+        let of_baseline = self.baseline.iter().flat_map(|baseline| self.coverage.by_selector(baseline));
+        let mut never_recorded = BTreeSet::new();
+        for coverage in all.iter().cloned().chain(of_baseline) {
+            if coverage.series == 0 {
+                never_recorded.insert(coverage.text);
+            }
+        }
+
         let replayed = self.period();
-        let hold = self.file.parameters.longest_hold;
-        // Series export at different times, so only a larger part of the period is worth a warning.
-        let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10).max(hold);
-        let partial = all.iter().filter_map(|coverage| {
-            let (first, last) = coverage.first_ms.zip(coverage.last_ms)?;
-            (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
-                .then(|| format!("{} ({} to {})", coverage.text, format_date(first), format_date(last)))
-        });
-        let sparse = all.iter().filter(|coverage| coverage.longest_gap_ms > hold);
-        let sparse = sparse.map(|gap| format!("{} (up to {})", gap.text, format_elapsed(gap.longest_gap_ms)));
-        let hold = format_elapsed(hold);
-        let gaps =
+        let longest_hold = self.file.parameters.longest_hold;
+        // Series export at different times, so up to a tenth of the period may be missing at either end.
+        let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10).max(longest_hold);
+        let mut partly_recorded = Vec::new();
+        let mut with_gaps = Vec::new();
+        for coverage in &all {
+            let name = &coverage.text;
+            if let Some(first) = coverage.first_ms
+                && let Some(last) = coverage.last_ms
+                && (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
+            {
+                partly_recorded.push(format!("{name} ({} to {})", format_date(first), format_date(last)));
+            }
+            if coverage.longest_gap_ms > longest_hold {
+                with_gaps.push(format!("{name} (up to {})", format_elapsed(coverage.longest_gap_ms)));
+            }
+        }
+
+        let hold = format_elapsed(longest_hold);
+        let gap_problem =
             format!("policies read no value where samples are further apart than `longest_hold` ({hold})");
-        let lists = [
-            ("not recorded", format_truncated_names(missing)),
-            ("recorded for only a part of the period", format_truncated_names(partial)),
-            (&gaps, format_truncated_names(sparse)),
+        let names_by_problem = [
+            ("not recorded", format_truncated_names(never_recorded)),
+            ("recorded for only a part of the period", format_truncated_names(partly_recorded)),
+            (&gap_problem, format_truncated_names(with_gaps)),
         ];
-        let listed = lists.iter().filter(|(_, names)| !names.is_empty());
-        listed.map(|(what, names)| format!("{what}: {names}")).collect()
+        let found = names_by_problem.iter().filter(|(_, names)| !names.is_empty());
+        found.map(|(problem, names)| format!("{problem}: {names}")).collect()
     }
 
     /// Warns about policies that act in the replay, but would stay in shadow mode for lack of an independent

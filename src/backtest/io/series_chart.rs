@@ -46,14 +46,17 @@ impl RecordingChart {
         let was_in_incident = std::mem::replace(&mut self.is_in_incident, verdict.finding.is_some());
         let Some(finding) = verdict.finding else { return };
         let is_full = self.incidents.len() == MAX_INCIDENTS;
-        match self.incidents.last_mut() {
-            // Once incidents are omitted, the current one is not the last in the list, so nothing is added.
-            Some((_, samples)) if was_in_incident => *samples += usize::from(self.omitted == 0),
-            _ if is_full => self.omitted += 1,
-            _ => self.incidents.push((
-                Mark { at: sample.at, kind: MarkKind::Finding, text: finding.to_string(), link: None },
-                1,
-            )),
+        if was_in_incident && let Some((_, samples)) = self.incidents.last_mut() {
+            // Once incidents are omitted, the current one is not the last in the list.
+            if self.omitted == 0 {
+                *samples += 1;
+            }
+        } else if is_full {
+            self.omitted += 1;
+        } else {
+            let mark = Mark { at: sample.at, kind: MarkKind::Finding, text: finding.to_string(), link: None };
+            let samples = 1;
+            self.incidents.push((mark, samples));
         }
     }
 

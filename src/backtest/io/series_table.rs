@@ -40,13 +40,15 @@ pub fn parse_csv_samples(
             newest = at;
             newest_line = row.line();
         }
-        let value = row.normalized_number(column)?.map(|number| {
-            let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());
-            value.ok_or_else(|| {
-                row.build_error(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
-            })
-        });
-        let sample = value.transpose()?.map(|value| SeriesSample { at: newest, value });
+        let mut sample = None;
+        if let Some(number) = row.normalized_number(column)? {
+            let Some(value) = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok())
+            else {
+                let why = format!("{number} is outside the range -1e29 to 1e29");
+                return Err(row.build_error(Some(column), why));
+            };
+            sample = Some(SeriesSample { at: newest, value });
+        }
         counted.rows += 1;
         counted.empty += usize::from(sample.is_none());
         each(&timestamp_text, sample);
@@ -68,6 +70,7 @@ pub fn parse_csv_samples(
     Ok(counted)
 }
 
+/// Returns the index of the column to analyze: the one named [`VALUE_COLUMN`], or else the only one with values.
 fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
     let others: Vec<usize> = table.value_columns().collect();
     match (table.column_index(VALUE_COLUMN), others.as_slice()) {

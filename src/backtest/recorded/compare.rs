@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{ReplayEvent, ReplayEventKind};
 use quorate_explain::text::format_elapsed;
+use quorate_types::UnixMillis;
 
 /// The replays in which an event happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -21,48 +22,77 @@ pub enum Side {
     Shifted,
 }
 
-/// Returns the events of both replays, oldest first. Plans are compared by their change, whichever policy made
-/// them.
+/// The kind of an event and the policy or target that it is about. Only events with the same subject can match.
+/// Events of one moment are shown in the order of these variants.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Cleared { policy: String },
+    Fired { policy: String },
+    Plan { target: String },
+    Vetoed { policy: String },
+}
+
+impl Subject {
+    fn of(event: &ReplayEvent) -> Self {
+        match &event.kind {
+            ReplayEventKind::Cleared => Self::Cleared { policy: event.policy.clone() },
+            ReplayEventKind::Fired => Self::Fired { policy: event.policy.clone() },
+            ReplayEventKind::Plan { target, .. } => Self::Plan { target: target.to_string() },
+            ReplayEventKind::Vetoed => Self::Vetoed { policy: event.policy.clone() },
+        }
+    }
+}
+
+/// Returns the events of both replays, oldest first, each with the replays in which it happened. Plans are
+/// compared by their change, whichever policy made them.
 #[must_use]
 pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side, ReplayEvent)> {
-    // Only events with the same subject can match. The number orders the events of one moment.
-    let subject = |event: &ReplayEvent| match &event.kind {
-        ReplayEventKind::Cleared => (0, event.policy.clone()),
-        ReplayEventKind::Fired => (1, event.policy.clone()),
-        ReplayEventKind::Plan { target, .. } => (2, target.to_string()),
-        ReplayEventKind::Vetoed => (3, event.policy.clone()),
-    };
-    let mut unmatched: BTreeMap<_, VecDeque<ReplayEvent>> = BTreeMap::new();
+    let mut unmatched_baseline: BTreeMap<Subject, VecDeque<ReplayEvent>> = BTreeMap::new();
     for event in baseline {
-        unmatched.entry(subject(&event)).or_default().push_back(event);
+        unmatched_baseline.entry(Subject::of(&event)).or_default().push_back(event);
     }
     let mut timeline = Vec::new();
     for mut event in file {
-        let others = unmatched.entry(subject(&event)).or_default();
+        let candidates = unmatched_baseline.entry(Subject::of(&event)).or_default();
         // Cooldowns have a jitter, so plans match if they are at most one cooldown apart.
         let earliest = event.at_ms.minus(event.cooldown);
         let latest = event.at_ms.plus(event.cooldown);
-        let too_old = others.partition_point(|other| other.at_ms < earliest);
-        timeline.extend(others.drain(..too_old).map(|other| (Side::Baseline, other)));
-        let near = others.iter().take_while(|other| other.at_ms <= latest).enumerate();
-        let nearest = near
-            .filter(|(_, other)| other.kind == event.kind)
-            .min_by_key(|(_, other)| other.at_ms.as_millis().abs_diff(event.at_ms.as_millis()));
-        let side = match nearest.map(|(index, _)| index).and_then(|index| others.remove(index)) {
+        let too_old = candidates.partition_point(|other| other.at_ms < earliest);
+        timeline.extend(candidates.drain(..too_old).map(|other| (Side::Baseline, other)));
+        let side = match take_nearest_match(candidates, &event, latest) {
             None => Side::File,
             Some(other) if other.at_ms == event.at_ms => Side::Both,
             Some(other) => {
-                let later = event.at_ms.since(other.at_ms);
-                let earlier = other.at_ms.since(event.at_ms);
-                let direction = if later > earlier { "later" } else { "earlier" };
-                event.text = format!("{}, {} {direction}", event.text, format_elapsed(later.max(earlier)));
+                event.text = format!("{}, {}", event.text, describe_shift(event.at_ms, other.at_ms));
                 Side::Shifted
             }
         };
         timeline.push((side, event));
     }
-    timeline.extend(unmatched.into_values().flatten().map(|other| (Side::Baseline, other)));
+    timeline.extend(unmatched_baseline.into_values().flatten().map(|other| (Side::Baseline, other)));
     // As in a diff, the baseline's event comes before the one that replaces it.
-    timeline.sort_by_cached_key(|(side, event)| (event.at_ms, subject(event), *side != Side::Baseline));
+    timeline.sort_by_cached_key(|(side, event)| (event.at_ms, Subject::of(event), *side != Side::Baseline));
     timeline
+}
+
+/// Removes and returns the candidate of the same kind that is closest in time to `event`, up to `latest`.
+fn take_nearest_match(
+    candidates: &mut VecDeque<ReplayEvent>,
+    event: &ReplayEvent,
+    latest: UnixMillis,
+) -> Option<ReplayEvent> {
+    let in_time = candidates.iter().take_while(|other| other.at_ms <= latest).enumerate();
+    let same_kind = in_time.filter(|(_, other)| other.kind == event.kind);
+    let (index, _) =
+        same_kind.min_by_key(|(_, other)| other.at_ms.as_millis().abs_diff(event.at_ms.as_millis()))?;
+    candidates.remove(index)
+}
+
+/// Describes how much later or earlier than in the baseline an event happened.
+fn describe_shift(at: UnixMillis, baseline_at: UnixMillis) -> String {
+    if at > baseline_at {
+        format!("{} later", format_elapsed(at.since(baseline_at)))
+    } else {
+        format!("{} earlier", format_elapsed(baseline_at.since(at)))
+    }
 }

@@ -50,7 +50,8 @@ impl ReplayMonitor {
         }
     }
 
-    /// Advances to the end of `step`. Steps must be passed in order.
+    /// Ingests the samples of `step`, and calls `pass` with each resulting input for the control loop. Steps
+    /// must be fed in time order.
     pub fn feed(&mut self, step: &RecordedStep, pass: &mut dyn FnMut(ReplayInput)) {
         self.end = step.end;
         pass(ReplayInput::Step(step.end));
@@ -86,11 +87,11 @@ impl ReplayMonitor {
     /// Closes a window. If a cluster's history is replayed, the stored statistics replace the monitor's.
     fn close(&mut self, window: WindowIndex) -> WindowResult {
         let mut closed = self.monitor.close(window).expect("windows are closed once, in order");
-        match self.stored.as_mut().map(|stored| stored.remove(&window)) {
-            Some(Some(stored)) => stored.apply(self.monitor.rules(), &mut closed.summary, &mut closed.unseen),
+        let Some(history) = &mut self.stored else { return closed };
+        match history.remove(&window) {
+            Some(stored) => stored.apply(self.monitor.rules(), &mut closed.summary, &mut closed.unseen),
             // BACKTEST-R3: a window that the history lacks is unknown, and is never read as silence.
-            Some(None) => closed.unseen.anything = true,
-            None => {}
+            None => closed.unseen.anything = true,
         }
         closed
     }

@@ -67,6 +67,22 @@ const fn round_to_count(value: f64) -> u64 {
     value.round() as u64
 }
 
+/// Adds the samples of one series of a histogram to the scrapes at their times. A series with an `le` label is a
+/// bucket, and one without is the sum.
+fn add_to_histogram_scrapes(scrapes: &mut BTreeMap<UnixMillis, HistogramScrape>, series: &RangeSeries) {
+    let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
+    for sample in &series.values {
+        let scrape = scrapes.entry(sample.at).or_default();
+        match Quantity::from_f64(sample.value) {
+            Ok(value) => scrape.add(bound, value),
+            // An invalid bucket count becomes zero, which makes the scrape inconsistent.
+            Err(_) if bound.is_some() => scrape.add(bound, Quantity::ZERO),
+            // An invalid sum is left out, which makes the scrape incomplete.
+            Err(_) => {}
+        }
+    }
+}
+
 /// The samples of all queries in one period.
 #[derive(Debug)]
 pub struct SamplePage<'a> {
@@ -102,7 +118,7 @@ impl<'a> SamplePage<'a> {
         }
     }
 
-    /// Adds the results of all range selectors of `query`.
+    /// Adds the raw samples that Prometheus returned for `query`. Series that no policy reads are left out.
     pub fn add(&mut self, query: &MetricQuery, results: &[RangeSeries], coverage: &mut Coverage) {
         // A histogram's buckets and its sum are separate series, so they are first joined by scrape time.
         let mut histograms: BTreeMap<(SeriesKey, SenderId), BTreeMap<UnixMillis, HistogramScrape>> =
@@ -111,7 +127,7 @@ impl<'a> SamplePage<'a> {
             self.fetched += series.values.len() + series.histograms.len();
             let Some(key) = self.series_key(query, series) else { continue };
             let sender = series.sender();
-            self.skipped += series.histograms.len();
+            self.skipped += series.histograms.len(); // Native histograms are not supported.
             let level = |sample: &RawSample| Quantity::from_f64(sample.value).ok();
             let samples = series.values.iter();
             match query.metric_type {
@@ -128,18 +144,7 @@ impl<'a> SamplePage<'a> {
                     self.add_series(&key, sender, MetricKind::RisingSum, samples, coverage);
                 }
                 MetricType::Histogram => {
-                    let scrapes = histograms.entry((key, sender)).or_default();
-                    let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
-                    for sample in samples {
-                        let scrape = scrapes.entry(sample.at).or_default();
-                        // A series with a bound is a bucket, and one without is the sum. An invalid count
-                        // becomes zero, which makes the scrape inconsistent. An invalid sum is left out,
-                        // which makes it incomplete.
-                        let value = level(sample).or(bound.map(|_| Quantity::ZERO));
-                        if let Some(value) = value {
-                            scrape.add(bound, value);
-                        }
-                    }
+                    add_to_histogram_scrapes(histograms.entry((key, sender)).or_default(), series);
                 }
             }
         }
@@ -183,9 +188,10 @@ impl<'a> SamplePage<'a> {
         }
     }
 
-    /// Adds an end marker for each series that [`MetricQuery::ended_series`] returns at the page's start or
-    /// the end of a step. The queries must be added in their order, scrapes first. `grace` is how long a
-    /// window stays open after its end.
+    /// Adds the end markers (Prometheus's staleness markers) of the series that have stopped. In `results`,
+    /// which come from [`MetricQuery::ended_series`], a series has a sample at each step boundary at which it
+    /// had ended. The queries for scrapes must be added first. `grace` is how long a window stays open after
+    /// its end.
     pub fn add_ends(&mut self, query: &MetricQuery, results: &[RangeSeries], grace: Millis) {
         for series in results {
             let Some(key) = self.series_key(query, series) else { continue };
@@ -198,9 +204,10 @@ impl<'a> SamplePage<'a> {
                     MetricType::Counter => MetricKind::RisingSum,
                     MetricType::Histogram => MetricKind::Histogram,
                     MetricType::Scrape => {
-                        // The markers of a target that is gone would reach a replica only after the window
-                        // closed.
-                        if self.marker_arrival(&target, *end) >= Some(end.plus(grace)) {
+                        // The scrape target is gone. If its markers would reach a replica only after the window
+                        // has closed, the later queries must leave them out.
+                        let arrival = self.marker_arrival(&target, *end);
+                        if arrival.is_some_and(|arrival| arrival >= end.plus(grace)) {
                             self.markers_in_flight.insert((target, *end));
                         }
                         continue;
@@ -209,8 +216,10 @@ impl<'a> SamplePage<'a> {
                 if self.markers_in_flight.contains(&(target, *end)) {
                     continue;
                 }
-                // A repeated marker would end the samples of the other server of a pair.
-                let is_repeated = ended_at.replace(*end) == Some(end.minus(self.step));
+                // A series that had ended one step earlier gets no second marker, which would also end the
+                // samples from the other Prometheus server of a high-availability pair.
+                let is_repeated = ended_at == Some(end.minus(self.step));
+                ended_at = Some(*end);
                 if !is_repeated {
                     self.push(&key, context, kind, end.minus(Millis::new(1)), SampleValue::Ended);
                 }
@@ -259,9 +268,11 @@ impl<'a> SamplePage<'a> {
         let context = PointContext::new(sender, PointRole::Alone);
         let mut periods = Vec::new();
         for (at, measure) in samples {
+            // The queries of pages overlap, so a sample outside this page belongs to another one.
+            if self.batch_at(at).is_none() {
+                continue;
+            }
             match measure {
-                // The queries of pages overlap, and another page has this sample.
-                _ if self.batch_at(at).is_none() => {}
                 Some(measure) => {
                     self.push(key, context, kind, at, measure);
                     periods.push((at, at));

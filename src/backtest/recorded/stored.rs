@@ -113,19 +113,35 @@ impl StoredSummary {
                 *buckets = buckets.round_to_exponential();
             }
         }
-        // The database stores the losses only as the phrases of `MissedSources::names`.
         for phrase in &self.missed {
-            let silent = phrase.strip_prefix("whether ").and_then(|rest| rest.strip_suffix(" is silent"));
-            // `unheard` means that a source's silence is unproven, and `sources` that its samples may be
-            // lost. A phrase that cannot be parsed puts every source in doubt.
-            match SourceId::new(silent.unwrap_or(phrase)) {
-                _ if phrase.ends_with("no policy names") => unseen.unheard_others = true,
-                _ if silent == Some("any source") || phrase.ends_with("are silent") => unseen.anything = true,
-                Ok(source) if silent.is_some() => drop(unseen.unheard.insert(source)),
-                Ok(source) => drop(unseen.sources.insert(source)),
-                Err(_) => unseen.anything = true,
-            }
+            record_missed_sources(phrase, unseen);
         }
+    }
+}
+
+/// Adds one loss to `unseen`. The database stores losses only as the phrases of `MissedSources::names`. A phrase
+/// is a source's name if its samples may be lost, or "whether NAME is silent" if its silence is unproven.
+fn record_missed_sources(phrase: &str, unseen: &mut UnseenSources) {
+    // This phrase covers the silence of all sources that no policy names.
+    if phrase.ends_with("no policy names") {
+        unseen.unheard_others = true;
+        return;
+    }
+    let silent_source = phrase.strip_prefix("whether ").and_then(|rest| rest.strip_suffix(" is silent"));
+    let is_about_many_sources = silent_source == Some("any source") || phrase.ends_with("are silent");
+    if is_about_many_sources {
+        unseen.anything = true;
+        return;
+    }
+    let Ok(source) = SourceId::new(silent_source.unwrap_or(phrase)) else {
+        // A phrase that cannot be parsed puts every source in doubt.
+        unseen.anything = true;
+        return;
+    };
+    if silent_source.is_some() {
+        unseen.unheard.insert(source);
+    } else {
+        unseen.sources.insert(source);
     }
 }
 
@@ -133,10 +149,12 @@ impl StoredSummary {
 #[must_use]
 pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
     let mut needed: BTreeSet<Statistic> = genesis.indicators().map(|indicator| indicator.statistic).collect();
-    // A series that exports in other windows counts with its last value.
-    if [Statistic::Min, Statistic::Max, Statistic::Mean].iter().any(|statistic| needed.contains(statistic))
-        || genesis.policies.iter().any(|policy| matches!(policy.condition, Condition::Conservation { .. }))
-    {
+    // In a window without a sample, these statistics and conditions use the series' last value.
+    let aggregates_levels =
+        [Statistic::Min, Statistic::Max, Statistic::Mean].iter().any(|statistic| needed.contains(statistic));
+    let checks_conservation =
+        genesis.policies.iter().any(|policy| matches!(policy.condition, Condition::Conservation { .. }));
+    if aggregates_levels || checks_conservation {
         needed.insert(Statistic::Last);
     }
     // The increase of a histogram is its number of values.
@@ -152,17 +170,17 @@ pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) ->
     let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
     let explain = |indicator: &Indicator| {
         // A mean or a quantile over several series cannot be computed from that of each series.
-        let (lacks, of_histograms) = match (indicator.combine, indicator.statistic) {
-            (SeriesAggregation::Sum, Statistic::Mean) => ("the sample counts of gauges", false),
-            (SeriesAggregation::Sum, statistic) if statistic.quantile().is_some() => {
-                ("histogram buckets", true)
-            }
-            _ => return None,
-        };
-        // Of these series, only histograms have an increase. Their mean can be weighted by it.
+        let is_quantile = indicator.statistic.quantile().is_some();
+        let is_mean = indicator.statistic == Statistic::Mean;
+        if indicator.combine != SeriesAggregation::Sum || !(is_mean || is_quantile) {
+            return None;
+        }
+        let lacks = if is_mean { "the sample counts of gauges" } else { "histogram buckets" };
         let mut affected = lookup.matching_values(&indicator.selector).filter(|statistics| {
-            statistics.contains_key(&indicator.statistic)
-                && statistics.contains_key(&Statistic::Increase) == of_histograms
+            // Only histograms have an increase. Their means can be weighted by it, unlike those of gauges.
+            let is_histogram = statistics.contains_key(&Statistic::Increase);
+            let cannot_be_combined = if is_mean { !is_histogram } else { is_histogram };
+            statistics.contains_key(&indicator.statistic) && cannot_be_combined
         });
         // The stored statistic of a single series is already the answer.
         let has_several_series = affected.nth(1).is_some();
@@ -193,8 +211,10 @@ fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
     // A series without an increase is a gauge.
     let Some(increase) = median(Statistic::Increase) else {
         let last = median(Statistic::Last)?;
-        let [min, max, sum] = [Statistic::Min, Statistic::Max, Statistic::Mean]
-            .map(|statistic| median(statistic).unwrap_or(last));
+        let min = median(Statistic::Min).unwrap_or(last);
+        let max = median(Statistic::Max).unwrap_or(last);
+        // With a single sample, the sum is the mean.
+        let sum = median(Statistic::Mean).unwrap_or(last);
         return Some(SeriesSummary::Level { last, min, max, sum, samples: 1 });
     };
     // A histogram with events has further statistics. A counter has only its increase.
@@ -224,10 +244,11 @@ fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
             count
         };
         let high = range.high.to_f64();
-        // A bucket excludes its lower bound.
+        // A bucket excludes its lower bound, so that bound must lie just below the range.
         let low = range.low.minus(Quantity::from_nanos(1)).to_f64().min(high.next_down());
-        if let Ok(bucket) = Buckets::from_explicit_bounds(&[low, high], &[0, rank.saturating_sub(placed), 0])
-        {
+        // The counts are those below `low`, between the bounds, and above `high`.
+        let counts = [0, rank.saturating_sub(placed), 0];
+        if let Ok(bucket) = Buckets::from_explicit_bounds(&[low, high], &counts) {
             buckets = buckets.merge(&bucket);
         }
         placed = rank;

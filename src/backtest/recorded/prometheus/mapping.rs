@@ -88,37 +88,63 @@ struct MetricUsage<'a> {
 
 type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
 
-/// Returns the queries that fetch all series that the policies of `geneses` read. Under rules 4, they start with those
-/// for the scrapes of the series' targets. The first genesis decides which labels mark a high-availability pair.
+/// Returns the queries that fetch all series that the policies of `geneses` read. If any genesis tracks senders
+/// (rules 4), queries for the `up` series of the scraped targets come first.
 ///
 /// # Errors
 /// Returns [`MappingError`] if the mapping is invalid, or names something that no policy reads.
 pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<MetricQuery>, MappingError> {
     let mut usage: BTreeMap<&str, SourcesOfMetric<'_>> = BTreeMap::new();
-    let reads: Vec<_> = geneses
-        .iter()
-        .enumerate()
-        .flat_map(|(index, genesis)| {
-            list_reads(genesis).map(move |(selector, statistic)| (selector, (index, statistic)))
-        })
-        .collect();
-    for (selector, statistic) in &reads {
+    let mut reads = Vec::new();
+    for (genesis_index, genesis) in geneses.iter().enumerate() {
+        for (selector, statistic) in list_reads(genesis) {
+            reads.push((selector, genesis_index, statistic));
+        }
+    }
+    for &(selector, genesis_index, statistic) in &reads {
         let known = usage.entry(&selector.name).or_default().entry(selector.source.as_ref()).or_default();
         known.selectors.push(selector);
-        known.statistics.insert(*statistic);
+        known.statistics.insert((genesis_index, statistic));
     }
     // A mapping for an attribute that no policy uses is most likely a typing error.
-    let is_selected = |name: &str| reads.iter().any(|(selector, _)| selector.attributes.contains_key(name));
+    let is_selected = |name: &str| reads.iter().any(|(selector, ..)| selector.attributes.contains_key(name));
     if let Some((attribute, _)) = mapping.labels.iter().find(|(attribute, _)| !is_selected(attribute)) {
         return Err(MappingError::UnknownAttribute(attribute.clone()));
     }
+    let mut queries = build_metric_queries(usage, mapping)?;
+
+    // These labels tell the servers of a high-availability pair apart. The first genesis can add to them.
+    let mut ha_labels = Vec::from(STANDARD_HA_LABELS.map(str::to_owned));
+    if let Some(first) = geneses.first() {
+        ha_labels.extend(first.governance.ha_labels.iter().cloned());
+    }
+    for query in &mut queries {
+        query.ha_labels.clone_from(&ha_labels);
+    }
+
+    // The map keeps one query of `up` for each source and selector.
+    let mut scrape_queries = BTreeMap::new();
+    if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
+        for query in &queries {
+            scrape_queries.insert((query.source.clone(), query.scrapes.clone()), query.for_scrapes());
+        }
+    }
+    Ok(scrape_queries.into_values().chain(queries).collect())
+}
+
+/// Builds the queries for each metric in `usage`. A source for which `mapping` names a Prometheus selector gets a
+/// query of its own. The other sources of a metric share one.
+fn build_metric_queries(
+    usage: BTreeMap<&str, SourcesOfMetric<'_>>,
+    mapping: &NameMapping,
+) -> Result<Vec<MetricQuery>, MappingError> {
     let mut mapped = BTreeMap::new();
     for (name, selector) in &mapping.metrics {
-        if mapped.insert(find_metric(&usage, name)?, split_selector(selector)?).is_some() {
+        let metric_and_source = find_metric(&usage, name)?;
+        if mapped.insert(metric_and_source, split_selector(selector)?).is_some() {
             return Err(MappingError::Duplicate(name.clone()));
         }
     }
-    // Each mapped source gets a query of its own. The other sources of a metric share one.
     let mut queries = Vec::new();
     for (metric, sources) in usage {
         let mut unmapped = MetricUsage::default();
@@ -143,20 +169,7 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
             });
         }
     }
-    let configured = geneses.iter().take(1).flat_map(|genesis| &genesis.governance.ha_labels).cloned();
-    let ha_labels: Vec<String> =
-        STANDARD_HA_LABELS.map(str::to_owned).into_iter().chain(configured).collect();
-    for query in &mut queries {
-        query.ha_labels.clone_from(&ha_labels);
-    }
-    // The map keeps one query of `up` for each source and selector.
-    let mut scrapes = BTreeMap::new();
-    if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
-        scrapes.extend(
-            queries.iter().map(|query| ((query.source.clone(), query.scrapes.clone()), query.for_scrapes())),
-        );
-    }
-    Ok(scrapes.into_values().chain(queries).collect())
+    Ok(queries)
 }
 
 /// Iterates over all that the policies read: their indicators, and the other two series of each conservation
@@ -178,11 +191,17 @@ fn find_metric<'a>(
     let mut found = pairs.filter(|(metric, source)| {
         *metric == name || source.is_some_and(|source| format!("{source}:{metric}") == name)
     });
-    match (found.next(), found.next()) {
-        (Some(pair), None) => Ok(pair),
-        (Some(_), Some(_)) => Err(MappingError::AmbiguousMetric(name.to_owned())),
-        (None, _) => Err(MappingError::UnknownMetric(name.to_owned())),
+    let Some(pair) = found.next() else { return Err(MappingError::UnknownMetric(name.to_owned())) };
+    if found.next().is_some() {
+        return Err(MappingError::AmbiguousMetric(name.to_owned()));
     }
+    Ok(pair)
+}
+
+/// Returns the `job="..."` matcher in a comma-separated list, unless its value contains a comma or a quote.
+fn find_job_matcher(matchers: &str) -> Option<&str> {
+    let has_whole_value = |matcher: &str| matcher.matches('"').count() == 2;
+    matchers.split(',').map(str::trim).find(|matcher| matcher.starts_with("job=") && has_whole_value(matcher))
 }
 
 /// Splits `name{matchers}` into its two parts.
@@ -220,11 +239,12 @@ impl MetricQuery {
             usage.selectors.iter().flat_map(|selector| selector.attributes.keys()).collect();
         let mut attributes = BTreeMap::new();
         for attribute in names {
-            let mapped =
+            let mapped_label =
                 mapping.labels.iter().find(|(name, _)| name == attribute).map(|(_, label)| label.clone());
-            let label = mapped.clone().unwrap_or_else(|| to_classic_name(attribute));
-            // A name with other characters, such as dots, may be stored unchanged or with underscores.
-            let spelling = mapped.as_ref().unwrap_or(attribute);
+            // A classic Prometheus name has only letters, digits and underscores. A name with other characters,
+            // such as dots, may be stored unchanged or with underscores.
+            let label = mapped_label.clone().unwrap_or_else(|| to_classic_name(attribute));
+            let spelling = mapped_label.as_ref().unwrap_or(attribute);
             let is_name_certain = to_classic_name(spelling) == *spelling;
             // The server filters by a label only if all policies agree on its value, and its name is certain.
             if let Some(value) = first.attributes.get(attribute)
@@ -244,10 +264,8 @@ impl MetricQuery {
             }
         };
         let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
-        // `up` is selected only by `job`, because it lacks the metric's own labels. The two quotes show that
-        // the split at commas has not cut the value.
-        let is_job = |matcher: &&str| matcher.starts_with("job=") && matcher.matches('"').count() == 2;
-        let job = matchers.split(',').map(str::trim).find(is_job).unwrap_or_default();
+        // `up` is selected only by `job`, because it lacks the metric's own labels.
+        let job = find_job_matcher(&matchers).unwrap_or_default();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
 
         Ok(Self {
@@ -288,17 +306,26 @@ impl MetricQuery {
         format!("last_over_time({selector}[{}ms]) unless {selector}", lookback.as_millis())
     }
 
-    /// Returns the series that a result with these labels stands for.
+    /// Converts the labels of a Prometheus result to a series key. Returns `None` if its `job` is not a valid
+    /// source, or belongs to another query.
     pub(super) fn series_key(&self, labels: &BTreeMap<String, String>) -> Option<SeriesKey> {
-        let job = || SourceId::new(labels.get("job").map_or("unknown_service", String::as_str)).ok();
-        // A source that is mapped to another query must not also come from this one.
-        let source =
-            self.source.clone().or_else(|| job().filter(|job| !self.mapped_sources.contains(job)))?;
+        let source = match &self.source {
+            Some(source) => source.clone(),
+            None => {
+                let job = SourceId::new(labels.get("job").map_or("unknown_service", String::as_str)).ok()?;
+                // A source that is mapped to another query must not also come from this one.
+                if self.mapped_sources.contains(&job) {
+                    return None;
+                }
+                job
+            }
+        };
         let is_attribute = |label: &str| match label {
             "__name__" => false,
             // `job` is the source, unless the mapping has fixed one.
             "job" => self.source.is_some(),
             "le" => self.metric_type != MetricType::Histogram,
+            // The servers of a high-availability pair differ in these labels, but have the same series.
             _ => !self.ha_labels.iter().any(|name| name == label),
         };
         let attributes = labels.iter().filter(|(label, _)| is_attribute(label)).map(|(label, value)| {
@@ -323,11 +350,12 @@ impl MetricUsage<'_> {
 
     /// Returns the type that each genesis implies, if they all imply the same.
     fn metric_type(&self, name: &str, name_in_policies: &str) -> Result<MetricType, MappingError> {
-        let mut types = self.statistics.iter().map(|(genesis, _)| {
-            let read =
-                self.statistics.iter().filter(|(index, _)| index == genesis).map(|(_, statistic)| *statistic);
-            infer_type(&Vec::from_iter(read), name, name_in_policies)
-        });
+        let mut statistics_by_genesis: BTreeMap<usize, Vec<Statistic>> = BTreeMap::new();
+        for (genesis_index, statistic) in &self.statistics {
+            statistics_by_genesis.entry(*genesis_index).or_default().push(*statistic);
+        }
+        let mut types =
+            statistics_by_genesis.values().map(|statistics| infer_type(statistics, name, name_in_policies));
         match types.next() {
             Some(first) if types.all(|other| other == first) => Ok(first),
             Some(_) | None => Err(MappingError::ConflictingTypes(name_in_policies.to_owned())),
@@ -337,18 +365,20 @@ impl MetricUsage<'_> {
 
 /// Infers a metric's type from how the policies read it, and else from its Prometheus name.
 fn infer_type(statistics: &[Statistic], name: &str, name_in_policies: &str) -> MetricType {
-    let has_suffix = ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
+    let reads_quantile = statistics.iter().any(|statistic| statistic.quantile().is_some());
     // A mean implies a histogram only if the user has mapped the metric to a `_bucket` series.
-    if statistics.iter().any(|statistic| statistic.quantile().is_some())
-        || (name.ends_with("_bucket") && statistics.contains(&Statistic::Mean) && name != name_in_policies)
-    {
-        MetricType::Histogram
-    } else if statistics.contains(&Statistic::Increase) && (statistics.len() == 1 || has_suffix) {
-        // A metric that is also read in other ways is a counter only if its name suggests that.
-        MetricType::Counter
-    } else {
-        MetricType::Gauge
+    let is_mapped_to_buckets = name.ends_with("_bucket") && name != name_in_policies;
+    if reads_quantile || (is_mapped_to_buckets && statistics.contains(&Statistic::Mean)) {
+        return MetricType::Histogram;
     }
+    // A metric that is also read in other ways is a counter only if its name suggests that.
+    let is_read_in_one_way = statistics.len() == 1;
+    let has_counter_suffix =
+        ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
+    if statistics.contains(&Statistic::Increase) && (is_read_in_one_way || has_counter_suffix) {
+        return MetricType::Counter;
+    }
+    MetricType::Gauge
 }
 
 /// Replaces the characters that Prometheus 2 does not allow in names with underscores, as exporters do.
