@@ -34,6 +34,7 @@ pub fn measure() -> BreakerBenchResults {
     let second = Millis::from_secs(1);
     let limits = CircuitBreakerLimits { at_once: 8, first: second, longest: second, longest_asked: second };
     let breaker = SharedCircuitBreaker::new("measured", limits);
+    const NANOS_PER_MILLI: u64 = 1_000_000;
     let clock = Stopwatch::start();
     for _ in 0..ATTEMPT_COUNT {
         if let Some(attempt) = breaker.try_start() {
@@ -42,6 +43,6 @@ pub fn measure() -> BreakerBenchResults {
     }
     BreakerBenchResults {
         attempts: ATTEMPT_COUNT,
-        nanoseconds_an_attempt: clock.elapsed().as_millis() * 1_000_000 / ATTEMPT_COUNT,
+        nanoseconds_an_attempt: clock.elapsed().as_millis() * NANOS_PER_MILLI / ATTEMPT_COUNT,
     }
 }

@@ -174,15 +174,15 @@ async fn measure_on_cluster(
     cluster: &mut DevCluster,
     info: &ReadyInfo,
 ) -> Result<CycleBenchResults, CycleBenchError> {
-    let genesis = PolicyFile::read(&ClusterLayout::new(setting.folder.join("cluster")).genesis_path());
-    let genesis =
-        genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
-    let parameters = genesis.parameters;
+    let genesis_path = ClusterLayout::new(setting.folder.join("cluster")).genesis_path();
+    let policy_file = PolicyFile::read(&genesis_path).map_err(DevError::from)?;
+    let parameters = policy_file.genesis(&GenesisDefaults::default()).map_err(DevError::from)?.parameters;
     let client = HttpClient::new();
     let mut event_times = CycleEventTimes::default();
     let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
-    // The first windows are not measured, so that a killed replica counts as down by then.
+    // With `one_down`, a replica is killed after a few windows. The measurement starts once the others have
+    // had time to count it as down.
     let deadline_windows = parameters.deadline.as_millis().div_ceil(parameters.window.as_millis());
     let first_measured = first.index() + WINDOWS_BEFORE_KILL + deadline_windows + WINDOWS_UNTIL_DOWN;
     let end_index = first_measured + setting.cycles;

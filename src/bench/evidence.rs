@@ -75,22 +75,25 @@ impl BenchCommittee {
     /// Measures the verification of evidence that a leader proposed a certificate with one invalid signature.
     fn measure_invalid_certificate(&self, size: CommitteeSize) -> InvalidCertificateTimes {
         // The last voter signs another block, which makes its signature invalid in the certificate.
-        let block = |voter: ReplicaIndex| {
-            if voter.as_usize() < size.quorum() - 1 { Digest::ZERO } else { Digest::of(b"") }
-        };
-        let votes: Vec<_> = size
-            .indices()
-            .take(size.quorum())
-            .map(|voter| (voter, self.vote(voter, block(voter)).signature))
-            .collect();
+        let certified_block = Digest::ZERO;
+        let other_block = Digest::of(b"");
+        let mut votes = Vec::new();
+        for voter in size.indices().take(size.quorum()) {
+            let is_last = voter.as_usize() == size.quorum() - 1;
+            let block = if is_last { other_block } else { certified_block };
+            votes.push((voter, self.vote(voter, block).signature));
+        }
         // A proposal carries the previous block's certificate and an optional timeout certificate.
-        let certificates = borsh::to_vec(&((View::new(1), Height::new(1), Digest::ZERO, votes), None::<()>));
+        let quorum_certificate = (View::new(1), Height::new(1), certified_block, votes);
+        let timeout_certificate = None::<()>;
+        let certificates = borsh::to_vec(&(quorum_certificate, timeout_certificate));
         let certificates = certificates.expect("writing to memory does not fail");
         let view = View::new(2);
         let offender = size.leader(view);
         let proposal =
             self.sign(offender, StatementKind::Proposal, &(view, Digest::ZERO, Digest::of(&certificates)));
         let evidence = Evidence::InvalidCertificate { offender, proposal, certificates };
+        // The fold is given the position of the invalid signature, whereas an offline check must find it.
         let fold_us = self.time_verification(&evidence, first_invalid_signature(&evidence, &self.committee));
         InvalidCertificateTimes {
             signatures: size.quorum(),
@@ -114,10 +117,14 @@ impl BenchCommittee {
 /// Verifies each piece of evidence many times, and returns the mean times.
 #[must_use]
 pub fn measure() -> EvidenceBenchResults {
-    let four = BenchCommittee::new(4);
+    let committee = BenchCommittee::new(4);
     let offender = ReplicaIndex::new(0);
-    let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
-    let two_statements_us = four.time_verification(&Evidence::from_contradiction(offender, one, other), None);
+    // The offender votes for two different blocks in one view.
+    let vote = committee.vote(offender, Digest::ZERO);
+    let conflicting_vote = committee.vote(offender, Digest::of(b""));
+    let contradiction = Evidence::from_contradiction(offender, vote, conflicting_vote);
+    let invalid_signature = None;
+    let two_statements_us = committee.time_verification(&contradiction, invalid_signature);
     // Measure a small and a large committee.
     let false_certificates = [4, 31]
         .map(BenchCommittee::new)

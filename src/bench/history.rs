@@ -44,6 +44,10 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, WindowIndex, encode_pae};
 
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+
 const WINDOW_LENGTH: Millis = Millis::new(500);
 
 /// Settings that are appended to the benchmark's policy file. They turn off the evaluation of each plan's
@@ -138,7 +142,8 @@ pub enum HistoryBenchError {
     Incomplete(String),
 }
 
-/// Runs all rounds and calls `show` after each. It moves the clock of the whole process, so nothing else may
+/// Measures how a replica's memory grows with its history. In each round, every target gets one plan and one
+/// receipt, and `show` receives the memory usage. It moves the clock of the whole process, so nothing else may
 /// run in that process.
 ///
 /// # Errors
@@ -236,21 +241,23 @@ impl RoundProgress {
     fn record(&mut self, event: ReplicaEvent, targets: usize) -> bool {
         if let ReplicaEvent::PlanDerived { .. } = event {
             self.derived += 1;
-            self.derived == targets
-        } else if let ReplicaEvent::PlanLogged { target, cycle, digest, .. } = event {
-            self.logged.push(LoggedPlan { target, seq: cycle, digest });
-            self.logged.len() == targets
-        } else if let ReplicaEvent::ReceiptLogged { .. } = event {
-            self.receipts += 1;
-            self.receipts == targets
-        } else {
-            false
+            return self.derived == targets;
         }
+        if let ReplicaEvent::PlanLogged { target, cycle, digest, .. } = event {
+            self.logged.push(LoggedPlan { target, seq: cycle, digest });
+            return self.logged.len() == targets;
+        }
+        if let ReplicaEvent::ReceiptLogged { .. } = event {
+            self.receipts += 1;
+            return self.receipts == targets;
+        }
+        false
     }
 }
 
 impl HistoryBenchDriver {
-    /// Runs all rounds, and calls `show` with this process's memory usage after each.
+    /// Runs rounds in which every target gets one more plan, and calls `show` with this process's memory usage
+    /// after each.
     async fn run(
         &self,
         setting: &HistoryBenchConfig,
@@ -258,7 +265,8 @@ impl HistoryBenchDriver {
     ) -> Result<(), HistoryBenchError> {
         let targets = setting.targets;
         let stopwatch = Stopwatch::start();
-        let mut bodies = backlog_requests(0..targets, 1, HIGH_BACKLOG);
+        let queues_per_pool = 1;
+        let mut bodies = backlog_requests(0..targets, queues_per_pool, HIGH_BACKLOG);
         for plans in 1..=setting.plans {
             self.round.send_replace(RoundProgress::default());
             skip_to_next_round();
@@ -327,11 +335,15 @@ impl HistoryBenchDriver {
         let url = format!("{}/v1/metrics", self.url);
         // After the clock has jumped, the replica rejects points until it has caught up. A probe for a pool
         // that does not exist detects when it is ready.
-        let mut probe = backlog_requests(usize::MAX - 1..usize::MAX, 1, 0);
+        let unknown_pool = usize::MAX - 1..usize::MAX;
+        let queues = 1;
+        let backlog = 0;
+        let mut probe = backlog_requests(unknown_pool, queues, backlog);
         loop {
             while ingest::post(&self.client, &url, probe.body_at(0, wall_clock())).await.is_err() {
-                sleep(Duration::from_millis(10)).await;
+                sleep(PROBE_INTERVAL).await;
             }
+            // The next window starts when the current one ends.
             let start = WindowIndex::from_time(wall_clock(), WINDOW_LENGTH).end_time(WINDOW_LENGTH);
             sleep(Duration::from_millis(start.since(wall_clock()).as_millis())).await;
             let mut is_accepted = true;
@@ -405,7 +417,7 @@ async fn send_receipts(
                 // A conflict means that an earlier attempt was logged.
                 StatusCode::ACCEPTED | StatusCode::CONFLICT => break,
                 StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
-                    sleep(Duration::from_millis(20)).await;
+                    sleep(OVERLOAD_BACKOFF).await;
                 }
                 status => {
                     return Err(HistoryBenchError::Incomplete(format!(

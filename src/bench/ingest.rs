@@ -160,7 +160,8 @@ impl RequestBodies {
         Self::from_requests((0..requests).map(|request| build_metrics_request(request, POINTS_PER_METRIC)))
     }
 
-    /// Encodes these requests, whose points must have [`TIME_PLACEHOLDER`] as their timestamp.
+    /// Encodes these requests, whose points must have [`TIME_PLACEHOLDER`] as their timestamp. The offsets of
+    /// those timestamps are kept, so that a body can get a new time without being encoded again.
     pub(crate) fn from_requests(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
@@ -501,6 +502,7 @@ async fn post_for_duration(
 pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
     let answer = client.post(url, PROTOBUF_CONTENT_TYPE, body.to_vec(), RESPONSE_LIMITS).await?;
     let response = ExportMetricsServiceResponse::decode(answer.body);
+    // A response has `partial_success` only if it rejects points or has a warning.
     let refused =
         response.map(|response| response.partial_success.map_or(0, |part| part.rejected_data_points));
     if answer.status.is_success() && refused == Ok(0) {

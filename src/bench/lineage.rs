@@ -79,6 +79,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
         }
         let now = jiff::Timestamp::from_millisecond(wall_clock().as_millis().cast_signed())
             .map_err(io::Error::other)?;
+        // The rounds are spread over several databases, by renaming the one in the recording.
         let body = template
             .replace(EVENT_TIME_PLACEHOLDER, &now.to_string())
             .replace(RUN_ID_PREFIX, &format!("{round:07x}"))
@@ -96,10 +97,9 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
     }
     let elapsed = began.elapsed();
     // Events are analyzed after a delay, when their window closes. That work must be measured too.
-    tokio::time::sleep(
-        Duration::from_millis(PROCESSING_DELAY.plus(WINDOW_LENGTH).as_millis()) + Duration::from_secs(2),
-    )
-    .await;
+    let analysis_delay = Duration::from_millis(PROCESSING_DELAY.plus(WINDOW_LENGTH).as_millis());
+    let margin = Duration::from_secs(2);
+    tokio::time::sleep(analysis_delay + margin).await;
     let after = endpoint.usage()?;
     endpoint.stop().await?;
     Ok(LineageBenchResults {

@@ -53,12 +53,16 @@ impl ProcessUsage {
 
     /// Parses the contents of a process's `stat` and `status` files, as described in proc(5).
     fn parse(stat: &str, status: &str) -> Result<Self, MissingField> {
-        // The process name, in parentheses, may contain any character. The fields after it are numbered
-        // from 3.
+        const FIRST_FIELD_AFTER_NAME: usize = 3;
+        const USER_TIME_FIELD: usize = 14;
+        const SYSTEM_TIME_FIELD: usize = 15;
+        // The process name, in parentheses, may contain any character, so fields are counted from its end.
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-        let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u32>().ok();
-        let user = field(14).ok_or(MissingField::Stat("the user CPU time"))?;
-        let kernel = field(15).ok_or(MissingField::Stat("the system CPU time"))?;
+        let field = |number: usize| {
+            fields.split_whitespace().nth(number - FIRST_FIELD_AFTER_NAME)?.parse::<u32>().ok()
+        };
+        let user = field(USER_TIME_FIELD).ok_or(MissingField::Stat("the user CPU time"))?;
+        let kernel = field(SYSTEM_TIME_FIELD).ok_or(MissingField::Stat("the system CPU time"))?;
         let kibibytes = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name))?;
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()

@@ -55,8 +55,9 @@ impl BenchClient {
     pub(super) async fn top_up_commands(&mut self) -> Result<(), TaskExitedError> {
         let commands_per_batch = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
-            let commands =
-                self.generate_commands(commands_per_batch.min(self.load.outstanding - self.in_flight.len()));
+            let missing = self.load.outstanding - self.in_flight.len();
+            let commands = self.generate_commands(commands_per_batch.min(missing));
+            // Each command has a number, under which its submission time is kept until it commits.
             let numbers = self.next..self.next + commands.len() as u64;
             let now = Instant::now();
             self.next = numbers.end;
@@ -80,12 +81,11 @@ impl BenchClient {
     pub(super) fn on_commit(&mut self, payload: &Payload) {
         let now = Instant::now();
         for command in payload.commands() {
-            let number = command.head().try_into().map(u64::from_le_bytes);
-            let submitted_at = number.ok().and_then(|number| self.remove_in_flight(number));
+            // The head of each command from this client is its number.
+            let Ok(number) = command.head().try_into().map(u64::from_le_bytes) else { continue };
+            let Some(submitted_at) = self.remove_in_flight(number) else { continue };
             // Commits during the warm-up are not measured.
-            if let Some(submitted_at) = submitted_at
-                && self.measuring
-            {
+            if self.measuring {
                 self.measured.add(now - submitted_at);
             }
         }

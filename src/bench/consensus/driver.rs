@@ -201,6 +201,7 @@ fn compute_results(
 ) -> ConsensusBenchResults {
     let seconds = (after.at - before.at).as_secs_f64();
     let blocks = (after.counts.blocks - before.counts.blocks) as f64;
+    // A block counts as full if it has at least one command.
     let full_blocks = (after.counts.full_blocks - before.counts.full_blocks) as f64;
     let commands = (after.counts.commands - before.counts.commands) as f64;
     let running_replicas = f64::from(setting.replicas - u16::from(setting.one_down));

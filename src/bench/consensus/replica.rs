@@ -96,6 +96,7 @@ pub async fn run<E>(
     }
     send_to_driver(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
     let commands_result = handle_commands(handles, &sender, &mut driver_input, &mut send_to_driver).await;
+    // The handles are dropped by now, which ends the consensus task.
     let consensus_result = consensus.await;
     links.shutdown().await;
     match consensus_result {
@@ -159,6 +160,7 @@ async fn handle_commands<E>(
     let mut client: Option<BenchClient> = None;
     let mut counts = BenchReplicaCounters::default();
     loop {
+        // The client has two timed phases: the warm-up and the measurement.
         let due = client.as_ref().map(BenchClient::phase_deadline);
         let phase_end = async {
             match due {
@@ -206,14 +208,13 @@ async fn handle_commands<E>(
                 None => return Err(BenchReplicaError::TaskEnded),
             },
             () = phase_end => {
-                let phase = client.as_mut().map(BenchClient::advance_phase);
-                let output = match phase {
-                    Some(ClientPhase::Measuring) => BenchReplicaMessage::Measuring,
-                    Some(ClientPhase::Measured(quantiles)) => {
+                let Some(running) = &mut client else { continue };
+                let output = match running.advance_phase() {
+                    ClientPhase::Measuring => BenchReplicaMessage::Measuring,
+                    ClientPhase::Measured(quantiles) => {
                         client = None;
                         BenchReplicaMessage::Measured(quantiles)
                     }
-                    None => continue,
                 };
                 send_to_driver(&output).map_err(BenchReplicaError::Say)?;
             }

@@ -28,6 +28,9 @@ use quorate_dev::ReadyInfo;
 use quorate_runtime::{clock::wall_clock, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::{Millis, UnixMillis};
 
+/// The interval between checks for the last receipt.
+const POLL_INTERVAL: Millis = Millis::new(100);
+
 const ENGINE_LATENCY: Duration = Duration::from_millis(100);
 
 const PLAN_AND_RECEIPT_TIMEOUT: Millis = Millis::from_secs(120);
@@ -70,7 +73,8 @@ fn routes(engine: watch::Sender<BenchEngine>) -> Router {
                 engine.changed.insert(uri.path().to_owned(), wall_clock());
             }
         });
-        Json(json!({"slots": 1 + u32::from(engine.borrow().changed.contains_key(uri.path()))}))
+        let slots = if engine.borrow().changed.contains_key(uri.path()) { 2 } else { 1 };
+        Json(json!({"slots": slots}))
     })
 }
 
@@ -94,13 +98,14 @@ pub(super) async fn measure_agent(
             let mut agent =
                 spawn_agent(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
             let window = FleetCluster::next_window();
-            fleet.post(&mut backlog_requests(0..targets, 1, HIGH_BACKLOG), window).await?;
+            let queues_per_pool = 1;
+            fleet.post(&mut backlog_requests(0..targets, queues_per_pool, HIGH_BACKLOG), window).await?;
             let replicas = fleet.info.replicas.len();
             // Every replica logs each target's receipt.
             while fleet.events.receipts < targets * replicas
                 && wall_clock() < reports_due_at(window).plus(PLAN_AND_RECEIPT_TIMEOUT)
             {
-                fleet.wait(wall_clock().plus(Millis::new(100))).await;
+                fleet.wait(wall_clock().plus(POLL_INTERVAL)).await;
             }
             let peak_bytes = ProcessUsage::read_for_process(agent.id().unwrap_or_default())?.peak_bytes;
             agent.kill().await.map_err(FleetError::Agent)?;

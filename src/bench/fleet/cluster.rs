@@ -148,15 +148,22 @@ impl FleetCluster {
 }
 
 impl FleetEvents {
+    /// Returns whether a window was confirmed with at least `expected` series.
+    pub(super) fn has_series(&self, window: WindowIndex, expected: usize) -> bool {
+        self.series.get(&window).is_some_and(|series| *series >= expected)
+    }
+
+    /// Records an event that a replica emitted at `now`. Every replica emits the same events, so a plan counts
+    /// as certified at its first event, and as logged at its last.
     fn record(&mut self, event: &ReplicaEvent, now: UnixMillis) {
         if let ReplicaEvent::WindowFinal { window, confirmed: true, series, .. } = event {
             self.series.insert(*window, *series);
         } else if let ReplicaEvent::PlanCertified { digest, .. } = event {
             self.certified.entry(*digest).or_insert(now);
         } else if let ReplicaEvent::PlanLogged { digest, .. } = event {
-            let (replicas, at) = self.logged.entry(*digest).or_default();
-            *replicas += 1;
-            *at = now;
+            let (replicas_that_logged, last_logged_at) = self.logged.entry(*digest).or_default();
+            *replicas_that_logged += 1;
+            *last_logged_at = now;
             self.first_logged.get_or_insert(now);
         } else if let ReplicaEvent::ReceiptLogged { .. } = event {
             self.receipts += 1;

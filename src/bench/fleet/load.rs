@@ -93,7 +93,8 @@ pub(crate) fn backlog_requests(
     gauge_requests(pools, queues, || Value::AsInt(backlog))
 }
 
-/// Returns requests with the same series as [`backlog_requests`], and calls `value` for each point's value.
+/// Returns OTLP requests with one backlog gauge for each of the `queues` queues of each pool. Calls `value` for
+/// each point's value.
 pub(super) fn gauge_requests(
     pools: impl Iterator<Item = usize>,
     queues: usize,

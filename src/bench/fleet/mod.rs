@@ -140,6 +140,11 @@ pub enum FleetError {
     NoPlans,
 }
 
+/// Returns the CPU time at twice the load as a multiple of the baseline's, if both were measured.
+fn cpu_ratio(doubled: Option<ReplicaCost>, baseline: Option<ReplicaCost>) -> Option<f64> {
+    Some(doubled?.processor_seconds / baseline?.processor_seconds)
+}
+
 /// Runs the scenarios, and calls `show` with each result as soon as it is available.
 pub async fn run_scenarios(
     setting: &FleetBenchConfig,
@@ -157,11 +162,12 @@ pub async fn run_scenarios(
         Box::pin(measure_steady_state(setting, name, port_range, shape, queues)).await.map(Some)
     };
 
-    // These clusters run in parallel, each in its own port range. With 0 queues, they get no telemetry.
+    // These idle clusters run in parallel, so each has its own port range: 0, 1 or 2.
+    let no_queues = 0;
     let (rest, more_targets, more_instances) = tokio::join!(
-        steady_cost_if(is_needed(FleetScenario::Rest), "rest", 0, shape, 0),
-        steady_cost_if(measures_doubling, "targets", 1, FleetSize { spare: targets, ..shape }, 0),
-        steady_cost_if(measures_doubling, "instances", 2, FleetSize { policies: 2, ..shape }, 0),
+        steady_cost_if(is_needed(FleetScenario::Rest), "rest", 0, shape, no_queues),
+        steady_cost_if(measures_doubling, "targets", 1, FleetSize { spare: targets, ..shape }, no_queues),
+        steady_cost_if(measures_doubling, "instances", 2, FleetSize { policies: 2, ..shape }, no_queues),
     );
     let rest = rest?;
     let more_targets = more_targets?;
@@ -170,14 +176,15 @@ pub async fn run_scenarios(
         show(&FleetBenchResults::Rest { targets, cost });
     }
 
-    // The full load has two queues per pool, and half of it has one.
+    let full_queues_per_pool = 2;
+    let half_queues_per_pool = 1;
     let (full_load, half_load) = tokio::join!(
-        steady_cost_if(is_needed(FleetScenario::Series), "series", 0, shape, 2),
-        steady_cost_if(measures_doubling, "half", 1, shape, 1)
+        steady_cost_if(is_needed(FleetScenario::Series), "series", 0, shape, full_queues_per_pool),
+        steady_cost_if(measures_doubling, "half", 1, shape, half_queues_per_pool)
     );
     let full_load = full_load?;
     let half_load = half_load?;
-    let (named, posted) = series_counts(targets, 2);
+    let (named, posted) = series_counts(targets, full_queues_per_pool);
     if let Some(cost) = full_load {
         show(&FleetBenchResults::Series { posted, named, cost });
     }
@@ -201,9 +208,11 @@ pub async fn run_scenarios(
         .await?;
     }
 
-    let ratios = [(full_load, half_load), (more_targets, rest), (more_plans, plans), (more_instances, rest)]
-        .map(|(more, less)| Some(more?.processor_seconds / less?.processor_seconds));
-    if let [Some(series), Some(targets), Some(plans), Some(instances)] = ratios {
+    if let Some(series) = cpu_ratio(full_load, half_load)
+        && let Some(targets) = cpu_ratio(more_targets, rest)
+        && let Some(plans) = cpu_ratio(more_plans, plans)
+        && let Some(instances) = cpu_ratio(more_instances, rest)
+    {
         show(&FleetBenchResults::Twice { series, targets, plans, instances });
     }
     if setting.rows.contains(&FleetScenario::Agent) {

@@ -20,6 +20,9 @@ use quorate_runtime::clock::wall_clock;
 use quorate_store::StorageBudget;
 use quorate_types::{Millis, WindowIndex};
 
+/// The interval between queries for the newest stored window.
+const POLL_INTERVAL: Millis = Millis::new(200);
+
 const QUEUES_PER_POOL: usize = 2;
 const MILLIS_PER_DAY: i64 = 86_400_000;
 
@@ -43,13 +46,19 @@ pub struct DatabaseGrowth {
     pub most_bytes: i64,
 }
 
+/// Returns a value between about -1,000,000 and 0, which is too low to trigger the policy.
+fn random_value_below_threshold(random: &mut BenchRng) -> Value {
+    /// The divisor that scales the range of a `u32` to about one million.
+    const SCALE: f64 = 4_297.0;
+    let high_bits = u32::try_from(random.next() >> 32).expect("32 bits");
+    Value::AsDouble(-f64::from(high_bits) / SCALE)
+}
+
 /// Posts random gauges for several windows, and extrapolates the growth of one replica's database to a day.
 pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
     let series = setting.targets * QUEUES_PER_POOL;
     let mut random = BenchRng::new(1);
-    // The values lie between about -1,000,000 and 0, so they stay below the policy's threshold.
-    let mut value =
-        || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
+    let mut value = || random_value_below_threshold(&mut random);
     let port_range = 0;
     FleetCluster::measure_on_new_cluster(
         setting,
@@ -70,11 +79,12 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
                     fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
                     next += 1;
                 }
+                // The query returns the newest stored window and the database's size.
                 let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
                 if window.unsigned_abs() >= first {
                     sizes.push((window.unsigned_abs(), bytes));
                 }
-                fleet.wait(wall_clock().plus(Millis::new(200))).await;
+                fleet.wait(wall_clock().plus(POLL_INTERVAL)).await;
                 if wall_clock() > WindowIndex::new(last).end_time(WINDOW_LENGTH).plus(STORE_TIMEOUT) {
                     return Err(FleetError::Behind { series });
                 }
@@ -82,7 +92,7 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
             let (from, before) = sizes[0];
             let (to, after) = sizes[sizes.len() - 1];
             // A rate needs two different windows, and would be too low if any window lacked series.
-            let is_incomplete = |window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series);
+            let is_incomplete = |window| !fleet.events.has_series(WindowIndex::new(window), series);
             if from == to || (from..=to).any(is_incomplete) {
                 return Err(FleetError::Behind { series });
             }

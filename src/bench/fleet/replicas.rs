@@ -17,6 +17,9 @@ use crate::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
+/// The interval between checks for the last plan.
+const POLL_INTERVAL: Millis = Millis::new(100);
+
 /// The number of series that no policy reads, posted for each series that a policy does read.
 const UNUSED_SERIES_PER_USED_SERIES: usize = 9;
 
@@ -65,7 +68,8 @@ pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize)
     (selected, selected + (selected * UNUSED_SERIES_PER_USED_SERIES).next_multiple_of(POINTS_PER_REQUEST))
 }
 
-/// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
+/// Returns the replicas' CPU and memory use in a new cluster that needs no plans. Each pool has `queues` queues
+/// that send telemetry, so 0 means an idle cluster.
 pub(super) async fn measure_steady_state(
     setting: &FleetBenchConfig,
     name: &str,
@@ -74,13 +78,15 @@ pub(super) async fn measure_steady_state(
     queues: usize,
 ) -> Result<ReplicaCost, FleetError> {
     let (selected, posted) = series_counts(shape.pools, queues);
-    let mut bodies = RequestBodies::with_request_count((posted - selected) / POINTS_PER_REQUEST)
-        .concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
+    // Policies read only the backlogs. The other series add load for the monitor.
+    let unselected_bodies = RequestBodies::with_request_count((posted - selected) / POINTS_PER_REQUEST);
+    let mut bodies = unselected_bodies.concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
     FleetCluster::measure_on_new_cluster(setting, name, port_range, shape, async |fleet| {
         // Warm up first. A window is analyzed during the next one, so one window passes unmeasured. With
         // series, a second one does, because their first window costs more than later ones.
         let first = FleetCluster::next_window().index();
-        let begin = first + if selected == 0 { 1 } else { 2 };
+        let warm_up_windows = if selected == 0 { 1 } else { 2 };
+        let begin = first + warm_up_windows;
         let end = begin + u64::from(setting.windows);
         let mut post = async |fleet: &mut FleetCluster, windows: std::ops::Range<u64>| {
             for window in windows.map(WindowIndex::new) {
@@ -94,7 +100,7 @@ pub(super) async fn measure_steady_state(
         post(fleet, begin..end).await?;
         // These windows were analyzed during the measurement. If one lacks series, the cost would be too low.
         for window in (begin - 1..end - 1).map(WindowIndex::new) {
-            if fleet.events.series.get(&window) < Some(&selected) {
+            if !fleet.events.has_series(window, selected) {
                 return Err(FleetError::Behind { series: selected });
             }
         }
@@ -121,7 +127,8 @@ pub struct PlanBurstResults {
     pub cost: ReplicaCost,
 }
 
-/// Posts a high backlog for these pools in the next window, and waits for their plans.
+/// Posts a high backlog for these pools in the next window, and waits for their plans. Returns the times until
+/// the last plan was certified and logged, counted from when the window's reports were due.
 pub(super) async fn measure_burst(
     fleet: &mut FleetCluster,
     pools: impl Iterator<Item = usize> + Clone,
@@ -129,7 +136,8 @@ pub(super) async fn measure_burst(
     let window = FleetCluster::next_window();
     let plans = pools.clone().count();
     let replicas = fleet.info.replicas.len();
-    fleet.post(&mut backlog_requests(pools, 1, HIGH_BACKLOG), window).await?;
+    let queues_per_pool = 1;
+    fleet.post(&mut backlog_requests(pools, queues_per_pool, HIGH_BACKLOG), window).await?;
     let due = reports_due_at(window);
     fleet.wait(due).await;
     // Discard the events of an earlier burst.
@@ -142,7 +150,7 @@ pub(super) async fn measure_burst(
     while count_logged_everywhere(&fleet.events) < plans
         && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW_LENGTH)
     {
-        fleet.wait(wall_clock().plus(Millis::new(100))).await;
+        fleet.wait(wall_clock().plus(POLL_INTERVAL)).await;
     }
     let millis_after_due =
         |last: Option<&UnixMillis>| last.map(|at| at.since(due).as_millis()).ok_or(FleetError::NoPlans);
