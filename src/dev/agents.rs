@@ -49,8 +49,9 @@ pub(crate) struct DevAgent {
     pub(crate) ready: &'static str,
 }
 
-/// Returns the agents to start: one for all targets of the shared key, or else one for each target whose key
-/// is in the directory. Their worker pools export metrics to `otlp`.
+/// Returns the agents to start. If targets use the cluster's shared agent key, one agent serves them all.
+/// Otherwise each target whose own key is in the cluster's directory gets an agent. The agents' worker pools
+/// export metrics to `otlp`.
 pub(crate) fn agents_to_start(
     layout: &ClusterLayout,
     genesis: &Genesis,

@@ -46,6 +46,17 @@ const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml"
 /// journal.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Returns a notice about the targets that are not among the `served` ones, if there are any.
+fn describe_external_targets(genesis: &Genesis, served: &BTreeMap<TargetId, PathBuf>) -> Option<String> {
+    let mut external = genesis.targets.iter().map(|target| &target.id).filter(|id| !served.contains_key(*id));
+    let first = external.next()?;
+    let have = match external.count() {
+        0 => "has an external agent".to_owned(),
+        more => format!("and {more} more targets have external agents"),
+    };
+    Some(format!("{first} {have} in the policy file; `quorate dev` does not start external agents"))
+}
+
 /// Returns a warning if the policy file has changed since the cluster was created from it.
 fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
@@ -396,16 +407,8 @@ impl DevCluster {
             ready_event = agent.ready;
         }
 
-        let mut external_targets =
-            genesis.targets.iter().map(|target| &target.id).filter(|id| !envelopes.contains_key(*id));
-        if let Some(first) = external_targets.next() {
-            let have = match external_targets.count() {
-                0 => "has an external agent".to_owned(),
-                more => format!("and {more} more targets have external agents"),
-            };
-            show(DevClusterUpdate::Step(format!(
-                "{first} {have} in the policy file; `quorate dev` does not start external agents"
-            )));
+        if let Some(notice) = describe_external_targets(genesis, &envelopes) {
+            show(DevClusterUpdate::Step(notice));
         }
         self.await_output(&event_json_fragment(ready_event), names, interrupted, show).await?;
         Ok(envelopes)
@@ -441,6 +444,7 @@ impl DevCluster {
                     show(DevClusterUpdate::Event { name, json: line });
                 }
                 Ok(Some(ChildEvent::Exited { name })) => return Err(self.early_exit_error(&name)),
+                // The channel has closed, or the deadline has passed.
                 Ok(None) | Err(_) => {
                     let missing = missing.into_iter().collect();
                     return Err(DevError::NotReady { missing, logs: self.log_directory() });
@@ -514,11 +518,16 @@ impl DevCluster {
     pub async fn stop(mut self, show: &mut impl FnMut(DevClusterUpdate)) {
         // Nothing reads the events any more, and a full queue would block the children's output.
         self.event_receiver.close();
-        let (agents, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.children)
-            .into_iter()
-            .partition(|child| child.name.starts_with(AGENT_NAME_PREFIX));
-        let (relay, replicas): (Vec<_>, Vec<_>) =
-            rest.into_iter().partition(|child| child.name == RELAY_PROCESS_NAME);
+        let mut agents = Vec::new();
+        let mut relay = Vec::new();
+        let mut replicas = Vec::new();
+        for child in std::mem::take(&mut self.children) {
+            match child.name.as_str() {
+                name if name.starts_with(AGENT_NAME_PREFIX) => agents.push(child),
+                RELAY_PROCESS_NAME => relay.push(child),
+                _ => replicas.push(child),
+            }
+        }
         for (what, children) in [("agents", agents), ("the relay", relay), ("replicas", replicas)] {
             if children.is_empty() {
                 continue;

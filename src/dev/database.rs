@@ -174,6 +174,7 @@ impl ReplicaDatabase {
             name: self.name().to_owned(),
             expected: self.replica,
             replica: format!("r{replica}"),
+            // The first 8 bytes are enough to recognize a cluster's ID.
             cluster: base16ct::lower::encode_string(owner_cluster.get(..8).unwrap_or(&owner_cluster)),
         })
     }

@@ -40,7 +40,8 @@ async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize 
     }
 }
 
-/// Kills the orphans until none is left or the timeout expires, and returns their number.
+/// Kills the processes that an earlier cluster in `directory` left behind, until none is left or the timeout
+/// expires. Returns their number.
 async fn kill_orphans(directory: &Path) -> usize {
     let mut killed = 0;
     // The attempts are limited, because a process that is blocked on disk I/O cannot be killed. Later checks
@@ -64,19 +65,24 @@ async fn kill_orphans(directory: &Path) -> usize {
 /// Returns the other live processes whose environment marks them as children of a cluster in `directory`.
 fn find_processes(directory: &Path) -> Vec<Pid> {
     let mark = [DATA_DIR_ENV_VAR.as_bytes(), b"=", directory.as_os_str().as_bytes()].concat();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let numbered =
-        entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
-    numbered
-        .filter(|(_, process)| {
-            // The environment of other users' processes is unreadable, and they are not children of this
-            // cluster.
-            let environment = fs::read(process.join("environ")).unwrap_or_default();
-            environment.split(|byte| *byte == 0).any(|variable| variable == mark) && is_alive(process)
-        })
-        .filter_map(|(number, _)| Pid::from_raw(number))
-        .filter(|pid| pid.as_raw_nonzero().get().unsigned_abs() != std::process::id())
-        .collect()
+    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
+    let mut found = Vec::new();
+    for entry in entries.flatten() {
+        // Only the entries with a numeric name are processes.
+        let number = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok());
+        let Some(number) = number else { continue };
+        // The environment of other users' processes is unreadable, and they are not children of this cluster.
+        let environment = fs::read(entry.path().join("environ")).unwrap_or_default();
+        let has_mark = environment.split(|byte| *byte == b'\0').any(|variable| variable == mark);
+        if has_mark
+            && is_alive(&entry.path())
+            && let Some(pid) = Pid::from_raw(number)
+            && number.unsigned_abs() != std::process::id()
+        {
+            found.push(pid);
+        }
+    }
+    found
 }
 
 /// Returns whether a process is running, as opposed to being a zombie.

@@ -8,7 +8,7 @@
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
     os::unix::process::CommandExt,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -64,7 +64,9 @@ impl PlantStopHandle {
 }
 
 impl ProcessPlant {
-    /// Runs a command line in a shell. The command inherits this process's standard error.
+    /// Starts the plant, a program that simulates the controlled system, by running `command` in a shell. The
+    /// plant reads orders from standard input and writes one answer to each, within `time_out`. It inherits this
+    /// process's standard error.
     pub fn start(command: &str, time_out: Millis) -> io::Result<Self> {
         let mut child = Command::new("sh")
             .args(["-c", command])
@@ -75,32 +77,13 @@ impl ProcessPlant {
         // Each stream has a separate thread, so that the caller can time out on a plant that neither reads
         // nor writes.
         let (orders, order_receiver) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_REQUESTS);
-        if let Some(mut stdin) = child.stdin.take() {
-            thread::spawn(move || {
-                // Write errors are ignored, because the reader thread detects that the plant has exited.
-                while let Ok(order) = order_receiver.recv()
-                    && stdin.write_all(&order).and_then(|()| stdin.flush()).is_ok()
-                {}
-            });
+        if let Some(stdin) = child.stdin.take() {
+            thread::spawn(move || write_orders(&order_receiver, stdin));
         }
         // The channel buffers one line, so a plant that writes more than it was asked for blocks on its pipe.
         let (answer_sender, answers) = mpsc::sync_channel(1);
         if let Some(stdout) = child.stdout.take() {
-            thread::spawn(move || {
-                let mut reader = BufReader::new(stdout);
-                loop {
-                    let line = read_line(&mut reader);
-                    // The end of the output, a read error and an overlong line all lack a terminator.
-                    let is_last = !matches!(&line, Ok(line) if line.ends_with(b"\n"));
-                    let is_blank = matches!(&line, Ok(line) if line.trim_ascii().is_empty());
-                    if is_blank && !is_last {
-                        continue;
-                    }
-                    if answer_sender.send(line).is_err() || is_last {
-                        return;
-                    }
-                }
-            });
+            thread::spawn(move || forward_answers(stdout, &answer_sender));
         }
         let time_out = Duration::from_millis(time_out.as_millis());
         Ok(Self {
@@ -125,6 +108,7 @@ impl ProcessPlant {
         i32::try_from(self.child.id()).ok().and_then(Pid::from_raw)
     }
 
+    /// Waits for the plant's next line of output, and returns it without its terminator.
     fn receive_answer(&self) -> Result<Vec<u8>, PlantReadError> {
         match self.answers.recv_timeout(self.time_out) {
             Ok(Ok(line)) if line.len() > MAX_LINE_BYTES => Err(PlantReadError::TooLong),
@@ -144,12 +128,12 @@ impl ProcessPlant {
         let mut waited = Duration::ZERO;
         // `NOWAIT` keeps the process ID reserved until the `wait` below, so the kill cannot hit an unrelated
         // process.
-        let has_ended = |group: Option<Pid>| {
+        let is_running = |shell: Option<Pid>| {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-            // `Ok(None)` means that the process is still running.
-            group.is_none_or(|pid| !matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
+            // `Ok(None)` means that the process has no exit status yet.
+            shell.is_some_and(|pid| matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
         };
-        while waited < EXIT_TIMEOUT && !has_ended(self.process_group_id()) {
+        while waited < EXIT_TIMEOUT && is_running(self.process_group_id()) {
             thread::sleep(EXIT_POLL_INTERVAL);
             waited += EXIT_POLL_INTERVAL;
         }
@@ -173,6 +157,33 @@ enum PlantReadError {
     Closed,
     TimedOut,
     TooLong,
+}
+
+/// Writes each order to the plant, until the channel closes or a write fails. A failure is not reported,
+/// because the thread that reads the answers detects that the plant has exited.
+fn write_orders(orders: &Receiver<Vec<u8>>, mut stdin: ChildStdin) {
+    for order in orders {
+        if stdin.write_all(&order).and_then(|()| stdin.flush()).is_err() {
+            return;
+        }
+    }
+}
+
+/// Sends each line that the plant writes to `answers`, except for blank ones, until its output ends.
+fn forward_answers(stdout: ChildStdout, answers: &SyncSender<io::Result<Vec<u8>>>) {
+    let mut reader = BufReader::new(stdout);
+    loop {
+        let line = read_line(&mut reader);
+        // The end of the output, a read error and an overlong line all lack a terminator.
+        let is_last = !matches!(&line, Ok(line) if line.ends_with(b"\n"));
+        let is_blank = matches!(&line, Ok(line) if line.trim_ascii().is_empty());
+        if is_blank && !is_last {
+            continue;
+        }
+        if answers.send(line).is_err() || is_last {
+            return;
+        }
+    }
 }
 
 fn read_line(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {

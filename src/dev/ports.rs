@@ -58,6 +58,7 @@ impl fmt::Display for PortsInUseError {
 impl std::error::Error for PortsInUseError {}
 
 /// Checks that every address is free: the replicas' ports from `base_port` upwards, and the relay's port.
+/// Each address comes with the flag that sets its port. The error suggests free ports.
 pub(crate) fn check_ports_free(
     addresses: impl Iterator<Item = (SocketAddr, &'static str)>,
     base_port: u16,
@@ -66,7 +67,9 @@ pub(crate) fn check_ports_free(
     let mut replica_port_count = 0u16;
     let mut taken = Vec::new();
     for (address, flag) in addresses {
-        replica_port_count = replica_port_count.saturating_add(u16::from(flag == "--base-port"));
+        if flag == "--base-port" {
+            replica_port_count = replica_port_count.saturating_add(1);
+        }
         if let Err(error) = TcpListener::bind(address) {
             taken.push(UnavailablePort { address, flag, why: describe_bind_error(address, &error) });
         }
@@ -144,7 +147,8 @@ fn listening_process(proc: &Path, port: u16) -> Option<(u32, String)> {
     let socket_link = format!("socket:[{inode}]");
     let has_socket_open = |pid: &u32| {
         let descriptors = fs::read_dir(proc.join(pid.to_string()).join("fd"));
-        let mut links = descriptors.into_iter().flatten().flatten().map(|entry| fs::read_link(entry.path()));
+        let Ok(descriptors) = descriptors else { return false };
+        let mut links = descriptors.flatten().map(|entry| fs::read_link(entry.path()));
         links.any(|target| target.is_ok_and(|target| target.as_os_str() == socket_link.as_str()))
     };
     let entries = fs::read_dir(proc).ok()?.flatten();
@@ -158,15 +162,13 @@ fn listening_process(proc: &Path, port: u16) -> Option<(u32, String)> {
 fn listening_inode(line: &str, port: u16) -> Option<&str> {
     /// `TCP_LISTEN` in the kernel's table.
     const TCP_LISTEN: &str = "0A";
-    // The first fields are the slot, the local address, the remote address and the state.
-    let mut fields = line.split_whitespace();
-    let (_, local_port) = fields.nth(1)?.rsplit_once(':')?;
-    let listens = fields.nth(1)? == TCP_LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
-    if !listens {
-        return None;
-    }
-    // The inode follows five fields after the state: queues, timer, retransmissions, user and timeout.
-    fields.nth(5)
+    const LOCAL_ADDRESS_FIELD: usize = 1;
+    const STATE_FIELD: usize = 3;
+    const INODE_FIELD: usize = 9;
+    let field = |index| line.split_whitespace().nth(index);
+    let (_, hex_port) = field(LOCAL_ADDRESS_FIELD)?.rsplit_once(':')?;
+    let listens = field(STATE_FIELD)? == TCP_LISTEN && u16::from_str_radix(hex_port, 16) == Ok(port);
+    if listens { field(INODE_FIELD) } else { None }
 }
 
 #[cfg(test)]

@@ -197,6 +197,7 @@ impl DevSettings {
     /// Checks that the options do not change a setting that the root or the genesis depends on.
     fn check_unchanged(&self, directory: &Path, asked: &DevOptions) -> Result<(), DevSettingsError> {
         let replicas = asked.replicas.map(|number| number.to_string());
+        // The policy's saved value is a description, so the paths are compared here and not in the loop.
         let other_policy = if asked.policy == self.policy {
             None
         } else {
@@ -211,12 +212,14 @@ impl DevSettings {
             ("--speed", self.speed.clone(), asked.speed.clone()),
             ("--policy", saved_policy, other_policy),
         ];
-        for (name, made, asked) in fixed_settings {
-            if let Some(asked) = asked.filter(|asked| *asked != made) {
+        for (name, saved_value, asked) in fixed_settings {
+            if let Some(asked) = asked
+                && asked != saved_value
+            {
                 return Err(DevSettingsError::MadeOtherwise {
                     folder: directory.to_owned(),
                     name,
-                    made,
+                    made: saved_value,
                     asked,
                 });
             }

@@ -71,6 +71,7 @@ impl PostgresDirectory {
         }
         let data_dir = data_dir.canonicalize().map_err(io_error("resolve", data_dir))?;
         // Reject another user's data before creating anything here, or that user's next start would fail.
+        // `cluster` is Postgres's term for the directory that holds a server's databases.
         let cluster = data_dir.join("cluster");
         if cluster.metadata().is_ok_and(|metadata| metadata.uid() != user.uid()) {
             return Err(PostgresError::ForeignFolder { folder: cluster, uid: user.uid() });

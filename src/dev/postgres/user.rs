@@ -19,6 +19,8 @@ pub(super) enum ServerUser {
 }
 
 impl ServerUser {
+    /// Returns the user that runs the server. Postgres refuses to run as root, so root uses the user `postgres`,
+    /// or else `nobody`.
     pub(super) fn for_current_process() -> Self {
         let uid = rustix::process::geteuid().as_raw();
         if uid != 0 {
