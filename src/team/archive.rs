@@ -96,11 +96,17 @@ pub(crate) fn unpack(archive: &mut dyn Read, directory: Option<&Path>) -> io::Re
 
 /// Copies `input` to `output`, and returns its SHA-256 checksum in hex.
 fn copy_with_checksum(input: impl Read, output: &mut dyn Write) -> io::Result<String> {
-    let mut reader = BufReader::with_capacity(1 << 20, input);
+    const BUFFER_BYTES: usize = 1024 * 1024;
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut hash = Sha256::new();
-    while let length @ 1.. = reader.fill_buf()?.len() {
-        hash.update(reader.buffer());
-        output.write_all(reader.buffer())?;
+    loop {
+        let chunk = reader.fill_buf()?;
+        if chunk.is_empty() {
+            break;
+        }
+        hash.update(chunk);
+        output.write_all(chunk)?;
+        let length = chunk.len();
         reader.consume(length);
     }
     Ok(base16ct::lower::encode_string(&hash.finalize()))

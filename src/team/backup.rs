@@ -66,23 +66,28 @@ pub struct Backup {
     pub is_private: bool,
 }
 
-/// Backs up the replica that `flags` describe, or else a whole team's directory. Without a path, the archive goes to
-/// standard output.
+/// Returns the team to back up: the one in `directory`, or the one to which the replica's `config_file`
+/// belongs. Returns `None` for the file of a plain replica.
+fn select_team(
+    config_file: Option<&Path>,
+    directory: Option<&Path>,
+) -> Result<Option<TeamDirectory>, TeamError> {
+    let Some(file) = config_file else { return TeamDirectory::find(directory).map(Some) };
+    if !file.ends_with(REPLICA_CONFIG) {
+        return Ok(None);
+    }
+    let parent = Path::new(".").join(file).with_file_name("");
+    Ok(TeamDirectory::find(Some(&parent)).ok().filter(|team| team.policy().exists()))
+}
+
+/// Backs up the replica that `flags` describe, or else a whole team's directory. Everything is first copied
+/// to a temporary directory, which is then packed into `archive`, or to standard output if that is `None`.
 pub async fn back_up(
     archive: Option<&Path>,
     directory: Option<&Path>,
     mut flags: ReplicaFlags,
 ) -> Result<Backup, TeamError> {
-    let team = match &flags.config {
-        None => Some(TeamDirectory::find(directory)?),
-        // A replica's file inside a team's directory selects the whole team.
-        Some(file) if file.ends_with(REPLICA_CONFIG) => {
-            TeamDirectory::find(Some(&Path::new(".").join(file).with_file_name("")))
-                .ok()
-                .filter(|team| team.policy().exists())
-        }
-        Some(_) => None,
-    };
+    let team = select_team(flags.config.as_deref(), directory)?;
     if let Some(archive) = archive {
         check_destination(&std::path::absolute(archive).map_err(at(archive))?, team.as_ref())?;
     }
@@ -154,6 +159,7 @@ fn check_destination(archive: &Path, team: Option<&TeamDirectory>) -> Result<(),
 
 /// Packs `copy` into a new file, and verifies it by reading it back. Deletes the file after an error.
 fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<WrittenArchive, TeamError> {
+    const GROUP_AND_OTHER_PERMISSIONS: u32 = 0o077;
     let file = File::options().write(true).create_new(true).mode(0o600).open(archive).map_err(at(archive))?;
     let write = || {
         write_compressed(&file, archive, |output| pack(copy, time, output))?;
@@ -163,33 +169,38 @@ fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<Writte
         {
             return Err(error);
         }
-        // The lowest six bits are the permissions of the group and of others.
-        let is_private = file.metadata()?.mode().trailing_zeros() >= 6;
+        let is_private = file.metadata()?.mode() & GROUP_AND_OTHER_PERMISSIONS == 0;
         // A bucket that is mounted as a directory stores a file when it is closed.
         drop(file);
         // Not every file system can flush a directory.
         drop(std::path::absolute(archive).and_then(|path| File::open(path.with_file_name(""))?.sync_all()));
-        match File::open(archive) {
-            Ok(written) => {
-                if read_decompressed(written, |input| unpack(input, None))?.has_complaint {
-                    return Err(io::Error::other("the compressed file is damaged"));
-                }
-                Ok(WrittenArchive { is_verified: true, is_private })
-            }
-            // The destination is write-only, so the archive stays unverified.
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>
-            {
-                Ok(WrittenArchive { is_verified: false, is_private })
-            }
-            Err(error) => Err(error),
-        }
+        Ok(WrittenArchive { is_verified: read_back(archive)?, is_private })
     };
     let written = write().inspect_err(|_| drop(fs::remove_file(archive)));
     written.map_err(|source| TeamError::NotWritten { path: archive.to_owned(), source })
 }
 
-/// Returns the existing files that a value in the copy's configuration names, and that a restore would not bring back.
+/// Verifies a written archive, and fails if it is damaged. Returns `false` if it cannot be verified, because
+/// its file system is write-only.
+fn read_back(archive: &Path) -> io::Result<bool> {
+    let file = match File::open(archive) {
+        Ok(file) => file,
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>
+        {
+            return Ok(false);
+        }
+        Err(error) => return Err(error),
+    };
+    let no_directory = None;
+    if read_decompressed(file, |input| unpack(input, no_directory))?.has_complaint {
+        return Err(io::Error::other("the compressed file is damaged"));
+    }
+    Ok(true)
+}
+
+/// Returns the files that the configuration names but the backup (`copy`) lacks, such as a CA file in `/etc`.
+/// Relative paths start at `config_directory`.
 fn list_outside_files(config_directory: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
     let tables =
         [REPLICA_CONFIG, AGENT_CONFIG, WATCH_CONFIG, REQUESTS].map(|name| read_table(&copy.join(name)));
@@ -202,6 +213,7 @@ fn list_outside_files(config_directory: &Path, copy: &TeamDirectory) -> Vec<Path
             // Any string may be a path. It counts as one if such a file exists.
             Value::String(text) => {
                 let path = config_directory.join(&text);
+                // A path with `../` may leave the directory, even though it starts with its prefix.
                 let is_copied = !text.contains("../")
                     && path.strip_prefix(config_directory).is_ok_and(|name| copy.path().join(name).exists());
                 if path.is_file() && !is_copied {
@@ -270,12 +282,13 @@ fn copy_state(config: &ReplicaConfig, copy: &TeamDirectory) -> Result<usize, Tea
     // It exists only after a failed attempt.
     drop(fs::remove_dir_all(&copied));
     // If the key is in the data directory, any unknown file there may be a secret, so only known ones are
-    // copied.
+    // copied. Otherwise any file without an extension is treated as state too.
     let may_hold_secrets = config.key_file.file_name().is_some_and(|name| data_dir.join(name).exists());
     let is_wanted = |name: &str| {
         let is_known =
             STATE_FILES.contains(&name) || name.starts_with("journal") || name.starts_with("ended-");
-        is_known || (!may_hold_secrets && !name.contains('.') && data_dir.join(name).is_file())
+        let is_file_without_extension = || !name.contains('.') && data_dir.join(name).is_file();
+        is_known || (!may_hold_secrets && is_file_without_extension())
     };
     copy_files(data_dir, &is_wanted, &copied).map_err(at(data_dir))?;
     let mut membership = read_membership(copy)?;

@@ -23,6 +23,8 @@ const FORMATS: [Format; 4] = [
 const LONGEST_MAGIC_BYTES: u64 = 6;
 
 impl Format {
+    /// Starts the format's program with a pipe as its input. `flag` is `-c` to compress or `-dc` to
+    /// decompress.
     fn start(&self, flag: &str, output: Stdio) -> io::Result<Child> {
         let program = self.program;
         let child = Command::new(program).arg(flag).stdin(Stdio::piped()).stdout(output).spawn();
@@ -66,6 +68,7 @@ pub(crate) struct Decompressed<T> {
 }
 
 /// Calls `read` with the contents of `input`, decompressed if they are in a known format.
+/// Returns its result, and in `has_complaint` whether the decompressor exited with an error.
 pub(crate) fn read_decompressed<T>(
     mut input: impl Read + Send,
     read: impl FnOnce(&mut dyn Read) -> io::Result<T>,

@@ -116,6 +116,7 @@ fn lacks_workers(error: &TeamError, settings: &TeamSettings) -> bool {
 
 /// Writes all of a team's files to a staging directory, checks the engine's login, and then moves them to
 /// `destination`.
+/// Returns the genesis, with the engine's current objects as the members of its patterns.
 async fn write_directory(
     destination: &TeamDirectory,
     settings: &TeamSettings,
@@ -148,14 +149,16 @@ fn write_cluster(
     settings: &TeamSettings,
     policies: Policies,
 ) -> Result<Genesis, TeamError> {
-    let [peer_address, api_address, _] = settings.ports.map(|port| format!("{}:{port}", settings.host));
+    let [peer_address, api_address, _telemetry_address] =
+        settings.ports.map(|port| format!("{}:{port}", settings.host));
     let new_key = |name| generate_secret_key(&directory.join(name));
     let owner = new_key(OWNER_KEY)?;
     let replica = new_key("replica.key")?;
     let agent = new_key("agent.key")?;
 
     let mut draft = Draft::new(wall_clock().plus(ROOT_LIFETIME));
-    draft.add_key(PARTY, KeyRole::Owner, "", &owner)?;
+    let no_name = ""; // An owner has its party's name.
+    draft.add_key(PARTY, KeyRole::Owner, no_name, &owner)?;
     draft.add_key(PARTY, KeyRole::Operator, "operator", &new_key("operator.key")?)?;
     let member = DraftMember {
         party: PARTY,
@@ -180,7 +183,9 @@ fn write_cluster(
         &GenesisDefaults { agents, owner: Some(PARTY.to_owned()), rules: Rules::NEWEST },
     )?;
     let genesis = draft.parse_genesis()?;
-    let root = String::from_utf8_lossy(&draft.build_first_root()?.sign(None, &owner)?.to_json()).into_owned();
+    let earlier_signatures = None;
+    let signed_root = draft.build_first_root()?.sign(earlier_signatures, &owner)?;
+    let root = String::from_utf8_lossy(&signed_root.to_json()).into_owned();
 
     directory.write("policy.toml", text)?;
     directory.write("genesis.toml", policy_text(&genesis))?;
@@ -319,8 +324,10 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
             }
         }
     };
-    // The CA and headers belong to the URL. With Temporal, only the watcher connects to that URL.
-    if settings.starter.has_remedies() || access.url.is_none() {
+    // The CA and the headers are for the engine's URL. With Temporal, only the watcher connects to that URL,
+    // and the agent connects to Kubernetes.
+    let is_url_only_for_watcher = access.url.is_some() && !settings.starter.has_remedies();
+    if !is_url_only_for_watcher {
         engine.extend(copy_connection_files(directory, access)?);
     }
     write_agent_file(directory, Some(engine))
@@ -365,18 +372,18 @@ pub(crate) fn pin_cluster(kubeconfig: Option<&Path>, context: Option<&str>) -> R
     Ok(table([("kubeconfig", file.as_deref()), ("context", origin.context.as_deref())]))
 }
 
-/// Copies the engine's secret, so that a backup has it. Returns the agent's keys for the login.
+/// Copies the engine's password or token into the directory, so that a backup has it. Returns the settings
+/// for the login, as they appear in an agent's file.
 pub(crate) fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> Result<Table, TeamError> {
     if let Some(secret) = &access.secret {
         directory.write(SECRET, secret.read()?.expose())?;
     }
     let secret_key = if access.user.is_some() { "password_file" } else { "token_file" };
-    let mut login = table([
-        ("url", access.url.as_deref()),
-        ("user", access.user.as_deref()),
-        (secret_key, access.secret.as_ref().and(Some(SECRET))),
-    ]);
+    let secret_file = access.secret.is_some().then_some(SECRET);
+    let mut login =
+        table([("url", access.url.as_deref()), ("user", access.user.as_deref()), (secret_key, secret_file)]);
     if access.allows_http {
+        // `in_clear` lets the agent send the login over plain HTTP.
         login.insert("in_clear".to_owned(), true.into());
     }
     Ok(login)

@@ -54,8 +54,9 @@ pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
     require_success("pg_dump", status.map_err(at(&program))?)
 }
 
-/// Loads the replica's schema completely or not at all. Its role may be unable to create the dump's other objects, such
-/// as an administrator's extensions.
+/// Loads the replica's schema from the dump in `file` into the database at `url`, in one transaction. The
+/// dump's other objects, such as an administrator's extensions, are skipped, because the replica's role may
+/// be unable to create them.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let (pg_restore, contents) = list_contents(file).await?;
     // The replica had not created its tables yet.
@@ -152,7 +153,9 @@ fn require_success(name: &'static str, status: ExitStatus) -> Result<(), TeamErr
     if status.success() { Ok(()) } else { Err(TeamError::Exited { name, status }) }
 }
 
-/// Names the system's CAs where the replica trusts them, because libpq before version 16 needs their file.
+/// Returns `url` with the path of the system's CA bundle added, if the replica would verify that server
+/// against the system's CAs. libpq before version 16 cannot find them by itself. Any other URL is returned
+/// unchanged.
 fn with_system_authorities(url: &str) -> String {
     let known = SYSTEM_AUTHORITIES.into_iter().find(|file| Path::new(file).exists());
     match env::var("SSL_CERT_FILE").ok().as_deref().or(known) {
@@ -167,16 +170,24 @@ fn with_system_authorities(url: &str) -> String {
     }
 }
 
-/// Returns a URL without its password, and that password.
+/// Returns a URL without its password, and that password. `?password=` takes precedence over
+/// `user:password@`.
 fn split_password(text: &str) -> (String, Option<String>) {
     let Ok(mut url) = Url::parse(text) else { return (text.to_owned(), None) };
     let query = url.query().unwrap_or_default().to_owned();
-    let (secret, others): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.starts_with("password="));
-    let encoded = secret.last().and_then(|pair| pair.strip_prefix("password=")).or(url.password());
+    let mut password_in_query = None;
+    let mut other_parameters = Vec::new();
+    for parameter in query.split('&') {
+        match parameter.strip_prefix("password=") {
+            Some(password) => password_in_query = Some(password),
+            None => other_parameters.push(parameter),
+        }
+    }
+    let encoded = password_in_query.or(url.password());
     let password = encoded.map(|password| percent_decode_str(password).decode_utf8_lossy().into_owned());
     // This fails only for a URL without a host, which cannot have a password there.
     let _ = url.set_password(None);
-    let rest = others.join("&");
+    let rest = other_parameters.join("&");
     url.set_query(if rest.is_empty() { None } else { Some(&rest) });
     (url.into(), password)
 }

@@ -73,8 +73,9 @@ impl TeamDirectory {
         env::var_os(DIRECTORY_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    /// Returns the system's directory for root and for the user who owns its parent (the Debian package's),
-    /// and otherwise one in the user's data directory.
+    /// Returns the default location of a team's directory. It is [`SYSTEM_DIRECTORY`] for root, and for the
+    /// service account that owns its parent (the Debian package creates one). For any other user, it is in
+    /// their own data directory.
     fn default_path() -> PathBuf {
         let system = PathBuf::from(SYSTEM_DIRECTORY);
         let user = rustix::process::geteuid();
@@ -170,6 +171,7 @@ impl Staging {
     /// Creates the directory in which `destination` is prepared. Fails unless `destination` is missing or
     /// empty.
     pub(crate) fn new(destination: &Path) -> Result<Self, TeamError> {
+        // A fresh mount point has `lost+found`, and still counts as empty.
         let mut entries = fs::read_dir(destination).into_iter().flatten().flatten().map(|entry| entry.path());
         let first_entry = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
         let is_empty = destination.is_dir() && first_entry.is_none();
@@ -213,7 +215,7 @@ impl Staging {
             if staged.starts_with(&self.destination) {
                 let mut names: Vec<_> =
                     fs::read_dir(staged)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
-                // Nothing starts without these two files, so they are moved last.
+                // Nothing starts without these two files, so they are moved last: `true` sorts after `false`.
                 names.sort_by_key(|name| (name == PROFILE, name == REPLICA_CONFIG));
                 names
                     .iter()
@@ -221,7 +223,8 @@ impl Staging {
             } else {
                 fs::rename(staged, &self.destination)?;
             }
-            File::open(self.directory.path().with_file_name(""))?.sync_all()
+            // Flush the directory in which the new names appeared.
+            File::open(staged.with_file_name(""))?.sync_all()
         };
         publish().map_err(at(&self.destination))
     }

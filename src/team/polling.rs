@@ -48,11 +48,9 @@ impl Demand {
         );
         // A template without targets has no policies yet, but still keeps the polling on.
         let mut of_templates = genesis.templates().iter().flat_map(|template| template.policy.selectors());
-        if selectors.is_empty() && !of_templates.any(|selector| engine.is_polled_for(selector)) {
-            Self::Nothing
-        } else {
-            Self::Metrics(selectors)
-        }
+        let needs_polling =
+            !selectors.is_empty() || of_templates.any(|selector| engine.is_polled_for(selector));
+        if needs_polling { Self::Metrics(selectors) } else { Self::Nothing }
     }
 }
 
@@ -69,8 +67,9 @@ pub fn needs_polling(directory: &TeamDirectory) -> bool {
     Demand::new(lister.engine(), file.placeholder_genesis()) != Demand::Nothing
 }
 
-/// Posts the metrics of Prefect or Dagster to `url`, and never returns. `access` reaches the policies in force, and the
-/// replica in `data_dir` lists the errors as a problem.
+/// Polls Prefect or Dagster for the metrics that the policies read, and posts them to the replica at `url`.
+/// It never returns. `access` is used to fetch the policies in force. Failures are written to a file in the
+/// replica's `data_dir`, and the replica reports them as a problem.
 pub async fn poll_metrics(
     directory: &TeamDirectory,
     access: &ClusterAccess,
@@ -90,7 +89,8 @@ pub async fn poll_metrics(
     };
     let (sender, demand) = watch::channel(Demand::Metrics(Vec::new()));
     let file = PollFailureFile::new(data_dir);
-    // A slow request for the policies must not delay a poll, because a gap restarts their periods.
+    // The two run concurrently, so that a slow request for the policies cannot delay a poll. A gap in the
+    // samples would restart the time for which a condition has held.
     tokio::join!(
         Box::pin(follow_policies(access, lister.engine(), sender)),
         Box::pin(poll_on_demand(&lister, demand, &file, client, &url)),

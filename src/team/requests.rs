@@ -11,7 +11,9 @@ use crate::{
 use quorate_engines::SecretSource;
 use quorate_runtime::{config_file::ConfigText, text_file};
 
-/// Writes the requests in `text`, with the engine's login and a proxy's headers.
+/// Writes the file of HTTP requests with which the agent reads and changes its targets. `text` is that file
+/// without credentials. Each request gets headers for the engine's login and for a proxy. Their values are
+/// stored in separate files, to which a header refers as `{secret.NAME}`.
 pub(crate) fn write_requests(
     directory: &TeamDirectory,
     settings: &TeamSettings,

@@ -77,13 +77,7 @@ pub async fn restore(
     let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
     let unpacked = unpack_in_background(archive, copy.path().to_owned()).await;
-    // An error from the OS is blamed on the destination, and a missing decompressor on the archive's format.
-    // Any other error means that the archive is damaged.
-    let backup_time = unpacked.map_err(|cause| match (cause.raw_os_error(), cause.kind()) {
-        (Some(_), _) => at(destination.path())(cause),
-        (None, io::ErrorKind::NotFound) => at(path)(cause),
-        (None, _) => TeamError::Damaged { path: path.clone(), cause },
-    })?;
+    let backup_time = unpacked.map_err(|cause| unpack_error(cause, path, destination))?;
 
     let mut membership = read_membership(copy)?;
     let replicas = membership.root.committee().size().replicas();
@@ -98,12 +92,8 @@ pub async fn restore(
     }
 
     // Earlier restores of this archive have recorded their recovery roots beside it.
-    let record = path.with_added_extension("roots");
-    let mut known_roots = Vec::new();
-    for file in settings.after.iter().chain(record.exists().then_some(&record)) {
-        known_roots.extend(read_roots(file)?.into_iter().map(|root| (root, file.clone())));
-    }
-    known_roots.extend(cached_roots(&membership.root));
+    let roots_file = path.with_added_extension("roots");
+    let known_roots = collect_known_roots(settings, &roots_file, &membership.root)?;
     let peer = config.get("peers").and_then(|peers| peers.get(0)?.as_str());
     let addresses = NewAddresses { peer, host: settings.host.as_deref() };
     let archived = membership.root.root().replicas[0].clone();
@@ -114,7 +104,7 @@ pub async fn restore(
     copy.write(&root_file, membership.root.envelope().to_json())?;
 
     let replica = membership.root.root().replicas[0].clone();
-    // An earlier restore may also have changed the host.
+    // The address changes with `--host`, or if an earlier restore of this archive used that flag.
     let has_moved = replica.address != archived_address || replica.api != archived.api;
     if has_moved && let Some(address) = replica.address {
         config.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
@@ -128,23 +118,52 @@ pub async fn restore(
         StateFile::mark_as_restored(&directory).map_err(at(&directory))?;
     }
 
-    let unloaded = match load_database(copy, config.contains_key("database_url_file")).await {
+    let is_database_external = config.contains_key("database_url_file");
+    let unloaded = match load_database(copy, is_database_external).await {
+        Ok(()) => None,
         // With these settings, the replica would not start.
         Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => return Err(error),
         // The replica works without its history, so keep the dump and report the error.
-        loaded => loaded.err().map(|error| (destination.join(UNLOADED_DUMP), error)),
+        Err(error) => {
+            fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
+            Some((destination.join(UNLOADED_DUMP), error))
+        }
     };
-    if unloaded.is_some() {
-        fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
-    }
+
     let roots_json = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = if is_pipe {
         Err(io::Error::other("it is a pipe"))
     } else {
-        replace_file(&record, &roots_json).map(|()| record)
+        replace_file(&roots_file, &roots_json).map(|()| roots_file)
     };
     staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
+}
+
+/// Converts an error in unpacking `archive` into one that names the path at fault.
+fn unpack_error(cause: io::Error, archive: &Path, destination: &TeamDirectory) -> TeamError {
+    if cause.raw_os_error().is_some() {
+        at(destination.path())(cause) // Writing failed, for example on a full disk.
+    } else if cause.kind() == io::ErrorKind::NotFound {
+        at(archive)(cause) // The program that decompresses its format is missing.
+    } else {
+        TeamError::Damaged { path: archive.to_owned(), cause }
+    }
+}
+
+/// Returns the roots that may be newer than the `archived` one, each with its file. They come from `--after`,
+/// from `roots_file` if it exists, and from this machine's cache.
+fn collect_known_roots(
+    settings: &RestoreSettings,
+    roots_file: &PathBuf,
+    archived: &VerifiedRoot,
+) -> Result<Vec<(VerifiedRoot, PathBuf)>, TeamError> {
+    let mut known = Vec::new();
+    for file in settings.after.iter().chain(roots_file.exists().then_some(roots_file)) {
+        known.extend(read_roots(file)?.into_iter().map(|root| (root, file.clone())));
+    }
+    known.extend(cached_roots(archived));
+    Ok(known)
 }
 
 pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
@@ -209,8 +228,10 @@ struct NewAddresses<'a> {
     host: Option<&'a str>,
 }
 
-/// Passes through the recovery epochs of earlier restores, and enters a new one. Returns their roots. `known` has roots
-/// that may be newer than the backup, each with its file.
+/// Moves the replica into a new epoch, in which its key has not signed anything yet. Each earlier restore of
+/// the same backup has started one epoch, so the replica first enters and closes those, using the roots in
+/// `known`. Returns the roots of all epochs that it entered. Fails if a known root does not continue from
+/// this backup.
 fn recover(
     member: &mut Membership,
     addresses: NewAddresses<'_>,
@@ -243,7 +264,9 @@ fn recover(
     }
 }
 
-/// Closes the replica's epoch, and returns the root that continues from its state.
+/// Closes the replica's epoch, and returns the unsigned root that continues from its state. `peer` is the
+/// replica's configured address, for a first root that has none, and `host` replaces the host in its
+/// addresses.
 fn close_epoch(
     member: &mut Membership,
     NewAddresses { peer, host }: NewAddresses<'_>,

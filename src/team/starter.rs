@@ -104,20 +104,20 @@ impl Starter {
     }
 }
 
-/// Returns a policy file. Each pattern names its owner and agent, so that the file also applies to a cluster that no
-/// longer has the pattern.
+/// Completes a starter's policy file: adds the `owner` and `agent` keys to each pattern and example target,
+/// and appends [`LONE_OPERATOR`]. With those keys, the file also applies to a cluster that no longer has the
+/// pattern.
 pub(crate) fn complete_policy_text(text: &str, owner: &str, agent: PublicKey) -> String {
     let agent = Digest::from_bytes(agent.to_bytes());
     let keys = format!("\nowner = \"{owner}\"\nagent = \"{agent}\"");
+    let commented_keys = keys.replace('\n', "\n# ");
     let text = if text.contains(PATTERN_HEADER) {
         text.replace(PATTERN_HEADER, &format!("{PATTERN_HEADER}{keys}"))
     } else {
-        // Without a pattern, the keys appear in a comment for the user to copy.
-        format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
+        format!("{text}\n# Give each target that you add these keys:{commented_keys}\n")
     };
-    // Example targets that are commented out get the keys too.
     let example_target = "\n# [[target]]";
-    text.replace(example_target, &format!("{example_target}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
+    text.replace(example_target, &format!("{example_target}{commented_keys}")) + LONE_OPERATOR
 }
 
 fn in_shadow_mode(text: &str) -> String {

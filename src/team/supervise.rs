@@ -107,7 +107,8 @@ impl Supervisor {
                     postgres = Some(server);
                     url
                 }
-                // `run` retries, and logs the error. A server that has never run is a mistake in the setup.
+                // If the server has run before, its URL is known, and `run` retries and logs the error.
+                // Otherwise the setup is wrong, and the error is returned.
                 Err(error) => database::expected_url(&directory).ok_or(error)?,
             };
             directory.write(POSTGRES_URL, &url)?;

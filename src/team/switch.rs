@@ -26,7 +26,10 @@ pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> 
     switch(source.text, starter.on_pushed_metrics(), &remedies)
 }
 
-/// Removes the policies of `old_starter` from `text`, limits its patterns of pools, and appends the matching `remedies`.
+/// Returns a team's policy file `text`, converted from an old starter (its initial policies) to the
+/// `remedies`, which are the policies that act on the watcher's metrics. The old starter's policies are
+/// replaced, and its patterns of pools get tighter limits. A file without those policies is returned
+/// unchanged.
 fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamError> {
     // The old starter's introduction describes what it did.
     let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
@@ -42,7 +45,8 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
         return Ok(text.to_owned());
     }
 
-    // Copy every other block. Only the patterns of pools from the old starter are rewritten.
+    // Copy the remaining blocks, and rewrite those that are the old starter's patterns of pools. A pool's
+    // step is the most by which one plan may change its size.
     let mut smallest_step = FULL_STEP;
     let mut switched = String::new();
     for block in team_blocks.iter().filter(|block| !is_old_policy(block)) {
@@ -51,7 +55,7 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
             switched += &block.text;
             continue;
         };
-        // Replacing a team's own formula would loosen its limit.
+        // The rewrite makes the step a constant, which would loosen a formula that the team wrote itself.
         if block.step_formula().is_some_and(|formula| Some(formula) != old_pattern.step_formula()) {
             return Err(TeamError::StepFormula(block.pattern().unwrap_or_default().to_owned()));
         }
@@ -69,21 +73,30 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
         else {
             continue;
         };
-        // The remedy covers the same targets as its predecessor, and its step must fit every pattern.
-        for line in remedy.text.lines() {
-            switched += &match predecessor.table("policy").and_then(|policy| policy.get("for_each")) {
-                Some(targets) if line.starts_with("for_each =") => format!("for_each = {targets}"),
-                Some(_) | None => line.replace(&FULL_STEP.to_string(), &smallest_step.to_string()),
-            };
-            switched.push('\n');
-        }
+        switched += &adapt_remedy(&remedy, predecessor, smallest_step);
     }
     Ok(switched)
+}
+
+/// Returns a remedy's text, with the `for_each` of the policy that it replaces, and `step` in place of
+/// [`FULL_STEP`].
+fn adapt_remedy(remedy: &Block, predecessor: &Block, step: i64) -> String {
+    let old_targets = predecessor.table("policy").and_then(|policy| policy.get("for_each"));
+    let mut text = String::new();
+    for line in remedy.text.lines() {
+        text += &match old_targets {
+            Some(targets) if line.starts_with("for_each =") => format!("for_each = {targets}"),
+            Some(_) | None => line.replace(&FULL_STEP.to_string(), &step.to_string()),
+        };
+        text.push('\n');
+    }
+    text
 }
 
 /// Splits a policy file at its top-level tables. Comments and blank lines belong to the code below them.
 fn split(text: &str) -> Vec<Block> {
     let mut texts = vec![String::new()];
+    // Comments and blank lines wait here until the next line of code shows which block they belong to.
     let mut pending_lines = String::new();
     for line in text.lines() {
         pending_lines += line;
@@ -134,19 +147,22 @@ impl Block {
         self.table("pattern")?.get("pool")?.get("max_step")?.as_str()
     }
 
-    /// Rewrites a pattern of pools for the remedies, and returns its text and its step. The step becomes a constant,
-    /// no pool shrinks below its initial size, and a pool of one slot never grows.
+    /// Rewrites a pattern of pools so that `max_step` is a constant, no pool shrinks below its initial size,
+    /// and a pool of one slot never grows. Returns its text and its `max_step`, or `None` for any other
+    /// block.
     fn limit_pool(&self) -> Option<(String, i64)> {
         let mut pattern = self.table("pattern")?.clone();
         let pool = pattern.get_mut("pool")?.as_table_mut()?;
         let step = pool.get("max_step").and_then(Value::as_integer).unwrap_or(FULL_STEP);
-        let max = pool.get("max")?.to_string();
+        // A limit is a number or a quoted formula, in which `initial` is the pool's initial size.
+        let formula = |limit: &Value| limit.to_string().trim_matches('"').to_owned();
+        let max = formula(pool.get("max")?);
         // `initial * initial` caps only the smallest pools: one slot stays one.
-        pool.insert("max".to_owned(), format!("min({}, initial * initial)", max.trim_matches('"')).into());
+        pool.insert("max".to_owned(), format!("min({max}, initial * initial)").into());
         pool.insert("max_step".to_owned(), step.into());
-        let min = pool.get("min")?.to_string();
-        if min.trim_matches('"') != "initial" {
-            pool.insert("min".to_owned(), format!("max({}, initial)", min.trim_matches('"')).into());
+        let min = formula(pool.get("min")?);
+        if min != "initial" {
+            pool.insert("min".to_owned(), format!("max({min}, initial)").into());
         }
 
         // Rewriting the table loses its comments, so they are collected above it.

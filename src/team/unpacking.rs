@@ -31,15 +31,22 @@ pub(crate) async fn unpack_in_background(mut archive: File, directory: PathBuf) 
     let input = unpack_from.try_clone()?;
     let (report_result, result) = tokio::sync::oneshot::channel();
     let thread = thread::Builder::new().spawn(move || {
-        // The archive has its own checksums, so a complaint about padding after it does not matter.
+        // The archive has its own checksums, so the decompressor's exit status is ignored. It may be an error
+        // only because of padding after the archive.
         let read = read_decompressed(unpack_from, |input| unpack(input, Some(&directory)));
         drop(report_result.send(read.map(|read| read.value)));
     })?;
+    // Dropping this guard shuts the socket down and joins the second thread, also if this future is
+    // cancelled.
     let _unpacker = Unpacker { input, thread: Some(thread) };
 
     let result = result.await.map_err(io::Error::other)?;
-    // A failed read looks like a truncated archive to the second thread.
-    result.map_err(|error| copy_error.try_recv().map_or(error, io::Error::other))
+    // A failed read looks like a truncated archive to the second thread, so the first one's error is
+    // preferred.
+    result.map_err(|unpack_error| match copy_error.try_recv() {
+        Ok(read_error) => io::Error::other(read_error),
+        Err(_) => unpack_error,
+    })
 }
 
 /// The thread that writes the files. Dropping this ends its input, and waits for it.

@@ -80,7 +80,8 @@ pub fn add_watcher(directory: &TeamDirectory) -> Result<(), TeamError> {
     write_engine(directory, starter, engine)
 }
 
-/// Returns the agent's engine for which there are remedies, with the keys of its connection.
+/// Finds the first Airflow, Prefect or Dagster in the agent's file, and returns its type and its connection
+/// settings. Only those engines have remedies, which are policies that act on the watcher's metrics.
 pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, Table), TeamError> {
     let agent = read_table(&directory.join(AGENT_CONFIG))?;
     for engine in agent.get("engine").and_then(Value::as_array).into_iter().flatten() {
@@ -105,13 +106,15 @@ fn write_engine(directory: &TeamDirectory, starter: Starter, mut keys: Table) ->
     if let Some(allows_http) = keys.remove("in_clear") {
         keys.insert("allow_http".to_owned(), allows_http);
     }
-    // The agent does not send a URL's login unencrypted unless that is allowed, and the watcher would refuse to start.
+    // Remove a login from the URL if it would be sent unencrypted without permission. The agent does not send
+    // it either, and the watcher would refuse to start with it.
     let allows_http = keys.get("allow_http").and_then(Value::as_bool) == Some(true);
     if let Some(Value::String(url)) = keys.get_mut("url")
         && !allows_http
         && !is_confidential(url)
     {
-        *url = split_login(url).0.into_owned();
+        let (without_login, _login) = split_login(url);
+        *url = without_login.into_owned();
     }
     keys.insert("type".to_owned(), <&str>::from(starter).into());
     write_file(directory, &Table::from_iter([("engine".to_owned(), vec![keys].into())]))
@@ -152,21 +155,28 @@ fn copy_named_files(
 
     for (key, value) in keys.iter_mut() {
         let name = format!("{prefix}.{key}");
-        if let Value::Array(items) = value {
-            for (number, table) in (1..).zip(items.iter_mut().filter_map(Value::as_table_mut)) {
-                copy_named_files(directory, table, origin, &format!("{name}{number}"))?;
+        match value {
+            Value::Array(items) => {
+                for (number, table) in (1..).zip(items.iter_mut().filter_map(Value::as_table_mut)) {
+                    copy_named_files(directory, table, origin, &format!("{name}{number}"))?;
+                }
             }
-        } else if let Value::Table(table) = value {
-            copy_named_files(directory, table, origin, &name)?;
-        } else if let Value::String(text) = value {
-            let file = origin.join(&*text);
+            Value::Table(table) => copy_named_files(directory, table, origin, &name)?,
             // A kubeconfig names further files, so it stays where it is.
-            if key == "kubeconfig" {
-                *text = std::path::absolute(&file).map_err(at(&file))?.display().to_string();
-            } else if key.ends_with("_file") || OTHER_FILE_KEYS.contains(&key.as_str()) {
-                directory.write(&name, fs::read(&file).map_err(at(&file))?)?;
-                *text = name;
+            Value::String(path) if key == "kubeconfig" => {
+                let file = origin.join(&*path);
+                *path = std::path::absolute(&file).map_err(at(&file))?.display().to_string();
             }
+            Value::String(path) if key.ends_with("_file") || OTHER_FILE_KEYS.contains(&key.as_str()) => {
+                let file = origin.join(&*path);
+                directory.write(&name, fs::read(&file).map_err(at(&file))?)?;
+                *path = name;
+            }
+            Value::String(_)
+            | Value::Integer(_)
+            | Value::Float(_)
+            | Value::Boolean(_)
+            | Value::Datetime(_) => {}
         }
     }
     keys.extend(file_keys);
