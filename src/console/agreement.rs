@@ -57,6 +57,7 @@ impl Agreement {
         // Fields that are not combined below come from the replica with the median progress.
         let mut status = median.summary();
 
+        // For each target: its index in `status.targets`, and the number of replicas with that version of it.
         let mut rows = BTreeMap::new();
         for versions in group(&statuses, |status| &status.targets, |row| &row.target)
             .filter(|versions| versions.len() >= min_replicas)
@@ -72,17 +73,7 @@ impl Agreement {
             |status| &status.findings,
             |finding| (&finding.policy, &finding.symptom),
         );
-        let blocked = group(&statuses, |status| &status.hindered, |blocked| (&blocked.policy, &blocked.by))
-            .filter(|versions| versions.len() >= min_replicas);
-        for versions in blocked {
-            let (policy, count) = most_frequent(&versions, |version| *version)?;
-            let detail =
-                if count >= min_replicas { &policy.detail } else { "the replicas give different details" };
-            status.hindered.push(BlockedPolicyStatus {
-                detail: detail.to_owned(),
-                ..BlockedPolicyStatus::clone(policy)
-            });
-        }
+        status.hindered.extend(confirmed_blocked_policies(&statuses, min_replicas)?);
         status.evidence = confirmed(
             &statuses,
             min_replicas,
@@ -90,6 +81,7 @@ impl Agreement {
             |proof| (proof.digest, &proof.replica, &proof.about, proof.kind),
         );
 
+        // Each of these fields is taken whole, from a replica that has its most frequent value.
         let (with_policies, policies_shared_by) = most_frequent(&statuses, |status| &status.policies)?;
         status.policies = with_policies.policies.clone();
         let (with_proposals, _) = most_frequent(&statuses, |status| status.waiting_proposals)?;
@@ -101,7 +93,8 @@ impl Agreement {
 
         let mut times = Vec::from_iter(statuses.iter().map(|status| status.agreed_time_ms));
         times.sort_unstable();
-        status.agreed_time_ms = times[times.len() - min_replicas]; // The latest time that `min_replicas` replicas have reached.
+        // Use the latest time that `min_replicas` replicas have reached.
+        status.agreed_time_ms = times[times.len() - min_replicas];
 
         // The configuration decides what is fetched and shown, so it always needs f + 1 replicas.
         let configuration = match most_frequent(&statuses, |status| ConfigurationKey::from_status(status)) {
@@ -135,6 +128,26 @@ fn shared_part(row: &TargetStatus) -> impl PartialEq + '_ {
     )
 }
 
+/// Returns the policies that at least `min_replicas` replicas report as blocked for the same reason. The
+/// explanation is kept only if as many replicas give the same one.
+fn confirmed_blocked_policies(
+    statuses: &[&StatusSnapshot],
+    min_replicas: usize,
+) -> Option<Vec<BlockedPolicyStatus>> {
+    let mut confirmed = Vec::new();
+    for versions in group(statuses, |status| &status.hindered, |blocked| (&blocked.policy, &blocked.by)) {
+        if versions.len() < min_replicas {
+            continue;
+        }
+        let (policy, count) = most_frequent(&versions, |version| *version)?;
+        let detail =
+            if count >= min_replicas { &policy.detail } else { "the replicas give different details" };
+        confirmed
+            .push(BlockedPolicyStatus { detail: detail.to_owned(), ..BlockedPolicyStatus::clone(policy) });
+    }
+    Some(confirmed)
+}
+
 /// Groups the items of all replicas by key. A replica counts once for each key.
 fn group<'a, T: 'a, K: Ord + Clone>(
     statuses: &[&'a StatusSnapshot],
@@ -144,8 +157,11 @@ fn group<'a, T: 'a, K: Ord + Clone>(
     let mut groups: BTreeMap<K, Vec<&T>> = BTreeMap::new();
     for status in statuses {
         let mut keys_of_replica = BTreeSet::new();
-        for item in items(status).iter().filter(|item| keys_of_replica.insert(key(item))) {
-            groups.entry(key(item)).or_default().push(item);
+        for item in items(status) {
+            let is_first_with_key = keys_of_replica.insert(key(item));
+            if is_first_with_key {
+                groups.entry(key(item)).or_default().push(item);
+            }
         }
     }
     groups.into_values()

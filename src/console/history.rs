@@ -62,23 +62,23 @@ impl History {
     /// them.
     pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Markup {
         const MAX_CLAIMS: usize = 5;
+        const MAX_GAPS: usize = 3;
         // Claims have their own limit, so that one replica cannot crowd out confirmed entries.
-        let max_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
-        let mut claims = 0;
-        let mut confirmed = 0;
-        let shown = self.entries.iter().rev().filter(|(_, trust)| {
-            if trust.is_claim() {
-                claims += 1;
-                claims <= max_claims
-            } else {
-                confirmed += 1;
-                confirmed <= limit
+        let has_confirmed_entries = self.confirmed().next().is_some();
+        let mut claims_left = if has_confirmed_entries { MAX_CLAIMS } else { limit };
+        let mut confirmed_left = limit;
+        let mut shown = Vec::new();
+        for (entry, trust) in self.entries.iter().rev() {
+            let rows_left = if trust.is_claim() { &mut claims_left } else { &mut confirmed_left };
+            if *rows_left > 0 {
+                *rows_left -= 1;
+                shown.push((entry, trust));
             }
-        });
+        }
         let rows = html! { @for (entry, trust) in shown { (history_row(entry, *trust)) } };
         html! {
             @if self.entries.is_empty() { (empty(if_empty)) } @else { (table(&["Time", "Event", "What happened", "Source"], &rows)) }
-            @for missing in self.missing.iter().take(3) { p.muted { "The history lacks " (missing) "." } }
+            @for missing in self.missing.iter().take(MAX_GAPS) { p.muted { "The history lacks " (missing) "." } }
             @if self.has_more || self.entries.len() > limit { p.muted { (prose("`quorate history` shows older entries.")) } }
         }
     }
@@ -92,7 +92,7 @@ fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
         (HistoryKind::ManualChange, _) | (_, Some("started" | "overridden" | "withdrawn" | "bottleneck")) => {
             Tone::Warning
         }
-        // The end of a symptom has a reason only if no recovery was observed.
+        // A symptom's end has a `why` only if no recovery was observed, and is then not shown as good news.
         (HistoryKind::Finding, Some("ended")) if entry.why.is_some() => Tone::Quiet,
         (HistoryKind::Resume, _) | (_, Some("better" | "applied" | "ended" | "approved")) => Tone::Good,
         (HistoryKind::Plan | HistoryKind::Proposal | HistoryKind::PolicyChange | HistoryKind::Epoch, _) => {
@@ -100,6 +100,7 @@ fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
         }
         _ => Tone::Quiet,
     };
+    // Link to the most specific page: the plan, or else the only policy, or else the only target.
     let link = match (&entry.targets[..], entry.plan, &entry.policies[..]) {
         ([target], Some(seq), _) => Some(plan_address(target, seq)),
         (_, _, [policy]) => Some(address("policy", &[("name", policy)])),

@@ -25,6 +25,7 @@ const SECTIONS: [(&str, &str); 6] = [
 impl Context {
     /// Puts the frame around a page. `section` is the path of the section that it belongs to.
     pub(crate) fn respond(&self, section: &str, page: Result<Page, Box<Page>>) -> Response {
+        // An error is a page too. If `is_live` is set, a script refreshes `content`, but never `fixed`.
         let Page { title, fixed, content, status, is_live } = page.unwrap_or_else(|page| *page);
         let head = html! {
             link rel="stylesheet" href="style.css";
@@ -95,15 +96,19 @@ impl Context {
     fn warnings(&self) -> Markup {
         let Some(view) = &self.view else { return html! {} };
         let responding = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);
+        // If no replica responds, there is no data to warn about.
+        let is_below = |minimum: usize| responding > 0 && responding < minimum;
+        let needed_to_confirm = self.link.replicas.needed;
+        let quorum = self.link.roots.newest_root().committee().size().quorum();
         html! {
             (self.quorum_warning())
             @if view.is_outdated() {
                 (notice(Tone::Warning, &html! { "This is the state at " (format_date(view.fetched_ms)) ". The console is asking the replicas again." }))
-            } @else if (1..self.link.replicas.needed).contains(&responding) {
+            } @else if is_below(needed_to_confirm) {
                 (notice(Tone::Warning, &html! {
                     "Only " (format_count(responding, "replica")) " answered. Whatever is not marked as verified is an unconfirmed claim."
                 }))
-            } @else if (1..self.link.roots.newest_root().committee().size().quorum()).contains(&responding) {
+            } @else if is_below(quorum) {
                 (notice(Tone::Warning, &html! {
                     "Only " (responding) " replicas answered, which is less than a quorum. Whatever they disagree on is missing or may be false."
                 }))

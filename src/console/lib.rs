@@ -87,8 +87,9 @@ impl RunningConsole {
             if is_read_only { None } else { link.operator().map(|operator| operator.name.clone()) };
         let listener = server::listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
         let address = listener.local_addr()?;
-        // The secret is the first segment of every address. It has 128 random bits.
-        let secret = format!("{:.32}", Digest::of(&random_secret_key()?.to_seed()[..]).to_string());
+        // The secret is the first segment of every address. Its 32 hexadecimal digits are 128 random bits.
+        let random = Digest::of(&random_secret_key()?.to_seed()[..]);
+        let secret = format!("{:.32}", random.to_string());
         let console = Console {
             watcher: watcher_url_file.map(|file| WatcherLink::new(file, &access)).transpose()?,
             source: Source::start(access, link),

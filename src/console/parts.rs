@@ -104,8 +104,10 @@ pub(crate) fn paged<'a, T>(
     path: &str,
     query: &[(&str, &str)],
 ) -> (&'a [T], Markup) {
+    // Pages count from 0. A number beyond the end selects the last page.
     let page = first_row(rows.len(), page) / PAGE_ROWS;
-    let shown = page * PAGE_ROWS..rows.len().min((page + 1) * PAGE_ROWS);
+    let first = page * PAGE_ROWS;
+    let shown = first..rows.len().min(first + PAGE_ROWS);
     let link = |page: usize| address(path, &[query, &[("page", &page.to_string())]].concat());
     let links = html! {
         @if rows.len() > PAGE_ROWS { div.actions.pages {

@@ -89,7 +89,8 @@ pub(crate) struct Source {
 }
 
 impl Link {
-    /// Connects, and follows the roots from the pinned one, or from the newest one that is `known`.
+    /// Connects to the replicas, and fetches the chain of roots. `known` is the chain from an earlier
+    /// connection, which is kept if it is longer.
     pub(crate) async fn open(access: &ClusterAccess, known: Option<&Roots>) -> Result<Self, ConsoleError> {
         let pinned = access.root.as_ref().ok_or(ConsoleError::NoRoot)?;
         let Connection { client, urls, roots, signer } = access.connect().await?;
@@ -104,7 +105,10 @@ impl Link {
         };
         let epoch = |roots: &Roots| roots.newest_root().committee().epoch();
         // Never go back to an earlier epoch, even if the replicas that responded lag behind.
-        let roots = known.filter(|known| epoch(known) > epoch(&roots)).cloned().unwrap_or(roots);
+        let roots = match known {
+            Some(known) if epoch(known) > epoch(&roots) => known.clone(),
+            Some(_) | None => roots,
+        };
         let replicas = Replicas {
             client,
             urls: urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(),
@@ -188,6 +192,7 @@ impl View {
             return view;
         }
         let cluster = responding.cluster(QUERY_TIMEOUT);
+        // The key identifies the epoch, the policies and the set of targets on which the replicas agree.
         let key = view.agreement.as_ref().and_then(|agreement| agreement.configuration);
         let known_key = view.configuration.as_ref().map(|(key, _)| *key);
         if let Some(key) = key
@@ -280,9 +285,11 @@ impl Link {
 }
 
 impl Source {
-    /// Starts the task that fetches a new view whenever a page asks for one. It ends after the `Source` is
+    /// Starts the task that fetches a new view (a snapshot of the cluster's status) whenever a page asks for
+    /// one. The task also reopens the `link` to the replicas when needed, and ends after the `Source` is
     /// dropped.
     pub(crate) fn start(access: ClusterAccess, link: Link) -> Self {
+        const PAUSE_PER_FETCH_TIME: u32 = 4;
         let mut link = Arc::new(link);
         let demand = Arc::new(Notify::new());
         let (sender, latest) = watch::channel((Arc::clone(&link), None));
@@ -300,7 +307,7 @@ impl Source {
                     link = Arc::new(
                         reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),
                     );
-                    // The view was fetched under the previous epoch's root.
+                    // If a new epoch has started, the view was fetched under the old root, so fetch it again.
                     if link.roots.newest_root() != fetched.link.roots.newest_root() {
                         fetched = View::fetch(Arc::clone(&link), Some(&fetched)).await;
                     }
@@ -309,7 +316,7 @@ impl Source {
                 sender.send_replace((Arc::clone(&link), view.clone()));
                 // Slow fetches get longer pauses, to limit the load. A committed request ends the pause
                 // early.
-                let pause = (4 * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+                let pause = (PAUSE_PER_FETCH_TIME * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
                 drop(timeout(pause, actions.changed()).await);
             }
         });
@@ -322,7 +329,8 @@ impl Source {
         self.latest.borrow().clone()
     }
 
-    /// Returns the link to sign with. The newest view may be from before an epoch change.
+    /// Returns the link (the connection and roots) to sign with. It is opened again if a new epoch has
+    /// started since the last refresh. If that fails, the old link is returned.
     pub(crate) async fn link_for_signing(&self) -> Arc<Link> {
         let (link, _) = self.latest();
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
@@ -332,7 +340,10 @@ impl Source {
         if is_epoch_current {
             return link;
         }
-        Link::open(&self.access, Some(&link.roots)).await.map_or(link, Arc::new)
+        match Link::open(&self.access, Some(&link.roots)).await {
+            Ok(reopened) => Arc::new(reopened),
+            Err(_) => link,
+        }
     }
 
     /// Makes the next pages wait for a view that shows the effect of a request.
@@ -341,16 +352,17 @@ impl Source {
         self.demand.notify_one();
     }
 
-    /// Like [`Self::latest`], but first waits briefly if the view is missing, old, or from before the last action.
+    /// Requests a new view (a snapshot of the cluster's status), and returns the link to the replicas with
+    /// the newest view, or `None` if there is none yet. It first waits up to [`FRESH_VIEW_WAIT`] if that view
+    /// is missing, older than [`MAX_AGE`], or from before the operator's last request.
     pub(crate) async fn fresh(&self) -> (Arc<Link>, Option<Arc<View>>) {
         let mut changes = self.latest.clone();
         let acted_at = *self.acted_at.borrow();
         let is_fresh = |view: &Arc<View>| view.fetched_at >= acted_at && view.fetched_at.elapsed() <= MAX_AGE;
         self.demand.notify_one();
         // After the timeout, the old view is better than none.
-        let _ = timeout(FRESH_VIEW_WAIT, changes.wait_for(|(_, view)| view.as_ref().is_some_and(is_fresh)))
-            .await
-            .is_ok();
+        let fresh_view = changes.wait_for(|(_link, view)| view.as_ref().is_some_and(is_fresh));
+        drop(timeout(FRESH_VIEW_WAIT, fresh_view).await);
         self.latest()
     }
 }

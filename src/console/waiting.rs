@@ -49,7 +49,8 @@ enum ChangeSource {
     Policies(Digest),
 }
 
-/// Fetches and verifies what the first items would change. Descriptions are kept while the policies stay the same.
+/// Sets `change` in the first [`MAX_DESCRIBED`] items to a verified description of what their plan or policy
+/// change would do. Descriptions are cached for as long as the policies in force stay the same.
 pub(crate) async fn describe_changes(context: &Context, loaded: Loaded<'_>, items: &mut [Waiting]) {
     let cluster = context.responding().cluster(TIMEOUT);
     let in_force = loaded.agreement.status.policies.in_force;
@@ -59,6 +60,7 @@ pub(crate) async fn describe_changes(context: &Context, loaded: Loaded<'_>, item
         cache.clear();
     }
     for item in items.iter_mut().take(MAX_DESCRIBED) {
+        // Motions and proposals have no source, because their titles already describe them.
         let Some(source) = &item.source else { continue };
         let (ChangeSource::Plan(AwaitingPlan { plan: digest, .. }) | ChangeSource::Policies(digest)) = source;
         let key = (in_force, *digest);
@@ -81,9 +83,8 @@ async fn fetch_change(cluster: &ClusterConnection, source: &ChangeSource) -> Opt
         }
         ChangeSource::Policies(digest) => {
             let diff = PolicyChange::fetch_pending(cluster, *digest).await.ok()?.diff.to_string();
-            let mut lines = diff.lines();
-            let shown = Vec::from_iter(lines.by_ref().take(MAX_DIFF_LINES)).join("\n");
-            Some(match lines.count() {
+            let shown = Vec::from_iter(diff.lines().take(MAX_DIFF_LINES)).join("\n");
+            Some(match diff.lines().skip(MAX_DIFF_LINES).count() {
                 0 => shown,
                 more => format!("{shown}\n{}", format_count(more, "more line")),
             })
@@ -99,6 +100,7 @@ pub(crate) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<
 /// Returns everything that waits for operators, proposals first. Without `me`, every item counts as needing a
 /// signature.
 pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
+    // Returns the address of an item's confirmation page.
     let link = |action: &str, target: Option<&str>, digest: Digest| {
         let digest = digest.to_string();
         let mut query = vec![("action", action), ("digest", &digest)];
@@ -169,9 +171,13 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
 
 /// Returns the items as a list. Only those that too few replicas report get a trust mark.
 pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
+    let unconfirmed_mark = |item: &Waiting| {
+        let trust: Trust = context.trust(item.shared_by?);
+        trust.is_claim().then_some(trust)
+    };
     html! { ul.list { @for item in items { li {
         (badge(Tone::Active, item.kind)) " " a href=(item.link) { (item.title) } " "
-        @if let Some(trust) = item.shared_by.map(|count| context.trust(count)).filter(|trust| Trust::is_claim(*trust)) { (trust) }
+        @if let Some(trust) = unconfirmed_mark(item) { (trust) }
         @match (&item.change, &item.source) {
             (Some(diff), Some(ChangeSource::Policies(_))) => pre { (diff) },
             (Some(change), _) => small { strong { (change) } },

@@ -63,8 +63,8 @@ pub(super) async fn show(context: Context, subject: Result<Query<Subject>, Query
     respond(&context, build.await)
 }
 
-/// Handles a submitted confirmation form. After a timeout, the page says that the request may still be
-/// committed.
+/// Handles a submitted confirmation form. After a timeout, it returns a page which explains that the request
+/// may still be committed.
 pub(super) async fn sign(
     mut context: Context,
     subject: Result<Query<Subject>, QueryRejection>,
@@ -97,8 +97,9 @@ fn cannot_show(error: &ConsoleError) -> Box<Page> {
     Box::new(Page::error(status, "Nothing was signed", &error.describe()))
 }
 
-/// Builds the offer again, and signs and submits the chosen request if the offer is still what the page
-/// showed.
+/// Signs and submits the request whose button the operator pressed, and returns the result page. An offer is
+/// what a confirmation page shows: a description and its buttons. It is built again here, and nothing is
+/// signed if it has changed since the page was shown. The error is the page to show instead.
 async fn check_and_sign(
     context: &Context,
     subject: Result<Query<Subject>, QueryRejection>,

@@ -90,7 +90,9 @@ impl Choice {
 }
 
 impl Offer {
-    /// Builds the offer for the action in the page's address, from what the replicas confirm now.
+    /// Builds the content and the buttons of the confirmation page for an action, from what the replicas
+    /// confirm now. Fails if the page's address lacks the target or digest that the action needs, or has one
+    /// too many.
     pub(super) async fn build(
         context: &Context,
         Subject { action, target, digest }: &Subject,
@@ -160,7 +162,8 @@ async fn resume(
     target: Option<TargetId>,
 ) -> Result<Offer, ConsoleError> {
     let (targets, name, back) = selection(target);
-    let active = cluster.client.fetch_active_stops(&targets, &cluster.root, |_, _| {}).await?;
+    let ignore_progress = |_: &str, _: &_| {};
+    let active = cluster.client.fetch_active_stops(&targets, &cluster.root, ignore_progress).await?;
     // Group by description, so that one stop of many targets is listed once.
     let mut targets_by_stop: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (target, target_stops) in &active.stops {
@@ -309,19 +312,20 @@ async fn policy_change(
     };
 
     let choice = context.operator().and_then(|me| {
-        if signatures.iter().any(|signature| signature.operator == me.name) {
-            let request = OperatorAction::WithdrawPolicies {};
+        let have_i_signed = signatures.iter().any(|signature| signature.operator == me.name);
+        // Each owner counts once, so a colleague's signature is enough.
+        let has_my_owner_signed = signatures.iter().any(|signature| signature.owner == me.owner);
+        if have_i_signed {
             Some(Choice {
                 label: "Withdraw my signature",
                 done: "Your signature is withdrawn",
                 tone: Tone::Quiet,
-                request,
+                request: OperatorAction::WithdrawPolicies {},
             })
+        } else if change.needs_owner(&me.owner) && !has_my_owner_signed {
+            Some(Choice::sign(change.build_request()))
         } else {
-            // Each owner counts once, so a colleague's signature is enough.
-            let is_needed = change.needs_owner(&me.owner)
-                && signatures.iter().all(|signature| signature.owner != me.owner);
-            is_needed.then(|| Choice::sign(change.build_request()))
+            None
         }
     });
     Ok(Offer {
@@ -332,7 +336,8 @@ async fn policy_change(
     })
 }
 
-/// Builds the offer to sign the open motion with this digest. An owner who has signed it gets no button.
+/// Builds the confirmation page for the open motion (a vote of operators) with this digest. It has no button
+/// if the operator's owner has already signed.
 async fn motion(
     context: &Context,
     cluster: &ClusterConnection,

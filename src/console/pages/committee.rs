@@ -18,14 +18,9 @@ pub(crate) async fn show(context: Context) -> Response {
     let build = || {
         let view = context.view()?;
         let agreement = view.agreement.as_ref();
-        // The margin counts how many more crashed or Byzantine replicas the committee tolerates. It can be
-        // negative.
         let content = html! {
             h1 { "Committee" }
-            @if let Some((agreement, margin)) = agreement.and_then(|agreement| Some((agreement, agreement.status.margin.as_ref()?))) {
-                @let tone = match margin.failures.min(margin.liars) { ..0 => Tone::Bad, 0 => Tone::Warning, 1.. => Tone::Good };
-                p.notice.(tone.class()) { "Margin: " (margin) " " (context.trust(agreement.margin_shared_by)) }
-            }
+            @if let Some(agreement) = agreement { (margin_notice(&context, agreement)) }
             (members(&context, agreement))
             (card("What each replica reports", &html! { span.trust.claimed { "each row is one replica's claim" } }, &claims(view)))
             div.columns { (evidence(agreement)) (epochs(&context)) }
@@ -35,11 +30,24 @@ pub(crate) async fn show(context: Context) -> Response {
     context.respond("committee", build())
 }
 
+/// Returns the notice about the margin, which is how many more crashed (`failures`) or Byzantine (`liars`)
+/// replicas the committee tolerates. It is empty if the replicas report no margin.
+fn margin_notice(context: &Context, agreement: &Agreement) -> Markup {
+    let Some(margin) = &agreement.status.margin else { return html! {} };
+    let tone = match margin.failures.min(margin.liars) {
+        ..0 => Tone::Bad, // More replicas are faulty than the committee tolerates.
+        0 => Tone::Warning,
+        1.. => Tone::Good,
+    };
+    html! { p.notice.(tone.class()) { "Margin: " (margin) " " (context.trust(agreement.margin_shared_by)) } }
+}
+
 /// Returns the card that lists the root's replicas, each with its standing and conduct if the replicas report
 /// them.
 fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
     let root = context.link.roots.newest_root();
     let conduct = agreement.and_then(|agreement| agreement.status.conduct.as_ref());
+    // Returns a replica's conduct, and whether sanctions against it are enforced or only reported.
     let conduct_of = |index| {
         let conduct = conduct?;
         let summary = conduct.replicas.iter().find(|summary| summary.replica == index)?;
@@ -82,8 +90,10 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
 /// Returns a table of what each replica reports about itself. None of it is verified, so its lists are cut
 /// short.
 fn claims(view: &View) -> Markup {
+    const MAX_PEERS: usize = 16;
+    const MAX_REASONS: usize = 3;
     let peer_badges = |status: &StatusSnapshot| {
-        html! { @for peer in status.peers.iter().take(16) {
+        html! { @for peer in status.peers.iter().take(MAX_PEERS) {
             @match (peer.connected, peer.not_voting) {
                 (false, _) => (badge(Tone::Bad, &format!("{} down", peer.replica))),
                 (true, true) => (badge(Tone::Warning, &format!("{} not voting", peer.replica))),
@@ -99,7 +109,7 @@ fn claims(view: &View) -> Markup {
                 td { (status.replica) }
                 td {
                     @if status.is_ready() { (badge(Tone::Good, "ready")) } @else { (badge(Tone::Bad, "not ready")) }
-                    @for reason in status.not_ready.iter().take(3) { small { (reason.detail) } }
+                    @for reason in status.not_ready.iter().take(MAX_REASONS) { small { (reason.detail) } }
                 }
                 td.number { (status.height) }
                 td.wide { (peer_badges(status)) }
@@ -132,8 +142,9 @@ fn evidence(agreement: Option<&Agreement>) -> Markup {
 fn epochs(context: &Context) -> Markup {
     /// An expiry from this time on (about the year 6400) is shown as "never".
     const FAR_FUTURE_MS: u64 = 1 << 47;
+    const MAX_ROOTS: usize = 20;
     let roots = Vec::from_iter(context.link.roots.iter());
-    let rows = html! { @for root in roots.iter().rev().take(20) { tr {
+    let rows = html! { @for root in roots.iter().rev().take(MAX_ROOTS) { tr {
         td.number { (root.root().epoch) }
         td.number { (root.root().replicas.len()) }
         td.fit { (root.root().protocol.name()) @if root.root().recovery.is_some() { ", recovered" } }

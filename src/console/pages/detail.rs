@@ -58,7 +58,8 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     let loaded = context.loaded()?;
     let id = TargetId::new(&query.name).ok();
     let found = id.and_then(|id| loaded.genesis.target(&id).zip(loaded.agreement.target(&id)));
-    let (target, (row, _)) =
+    // `target` is its configuration, and `row` its status as the replicas report it.
+    let (target, (row, _replica_count)) =
         found.ok_or_else(|| missing(&format!("No target is named {:?}.", query.name)))?;
     let acts_on_target =
         |policy: &&Policy| policy.action.as_ref().is_some_and(|action| action.target == target.id);
@@ -80,6 +81,7 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
         // A template is not among the policies. Only its instances are.
         return build_template(loaded, &query.name);
     };
+    // The status of the policy's target, as the replicas report it.
     let row =
         policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
     let states = States::new(loaded);
@@ -110,6 +112,7 @@ fn build_template(loaded: Loaded<'_>, name: &str) -> Result<Page, Box<Page>> {
     if loaded.genesis.declarations().all(|(declared, _)| declared.name != name) {
         return Err(missing(&format!("No policy is named {name:?}. It may have been removed.")));
     }
+    // An instance is named `TEMPLATE@TARGET`, so this searches for all of them.
     let instances = address("policies", &[("q", &format!("{name}@"))]);
     let subject = Subject::Policy(name.to_owned());
     let content = html! {
@@ -205,14 +208,16 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Mark
 /// Fetches why each of `policies` does or does not act, as `quorate why` shows it. With more than two
 /// policies, only the first has its steps listed.
 async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, ClientError> {
-    let ask = |replica| fetch_all(replica, name.to_owned(), None);
+    let past_time = None; // Explain the present.
+    let ask = |replica| fetch_all(replica, name.to_owned(), past_time);
     let answers = context.responding().replicas.ask_all(ask, std::collections::BTreeMap::is_empty).await?;
-    let mut lines = merge(&answers, None);
+    let mut lines = merge(&answers, past_time);
     // A replica could invent policies, and a policy may have the name of a target.
     lines.retain(|line| policies.iter().any(|policy| policy.name == line.explanation.policy));
+    let shows_steps = |index: usize| index == 0 || lines.len() <= 2;
     Ok(html! {
         @if lines.is_empty() { (empty("No policy acts on this target.")) }
-        @for (index, line) in lines.iter().take(MAX_REASONS).enumerate() { (reason(context, line, index == 0 || lines.len() <= 2)) }
+        @for (index, line) in lines.iter().take(MAX_REASONS).enumerate() { (reason(context, line, shows_steps(index))) }
         @if lines.len() > MAX_REASONS { p.muted { (prose("`quorate why` lists the others.")) } }
     })
 }

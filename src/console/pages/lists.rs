@@ -102,17 +102,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         let query = parameters(query)?;
         let loaded = context.loaded()?;
         let states = States::new(loaded);
-        let mut readings_by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for policy in &loaded.genesis.policies {
-            if let Some((action, reading)) = policy.action.as_ref().zip(readings.get(&policy.name)) {
-                readings_by_target
-                    .entry(&action.target)
-                    .or_default()
-                    .push((&policy.indicator.selector.name, reading));
-            }
-        }
-        // Several policies of a target often have the same reading.
-        readings_by_target.values_mut().for_each(Vec::dedup);
+        let readings_by_target = group_readings_by_target(&loaded.genesis.policies, &readings);
 
         let is_shown = |row: &&TargetStatus| {
             let passes_filter = match query.show.as_str() {
@@ -130,8 +120,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
         rows.sort_by_cached_key(|row| {
             let (tone, _) = states.of_target(row);
-            // Healthy and quiet targets keep their order.
-            tone.min(Tone::Good)
+            sort_key_by_urgency(tone)
         });
 
         let render_row = |row: &&TargetStatus| {
@@ -159,6 +148,31 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         Ok(page)
     };
     context.respond("targets", build())
+}
+
+/// Returns a key that sorts the most urgent rows first. Good and quiet rows are equal, and so keep their
+/// order.
+fn sort_key_by_urgency(tone: Tone) -> Tone {
+    if tone == Tone::Quiet { Tone::Good } else { tone }
+}
+
+/// Returns each target's pairs of a metric's name and its reading. `readings` has one for each policy name.
+fn group_readings_by_target<'a>(
+    policies: &'a [Policy],
+    readings: &'a BTreeMap<String, String>,
+) -> BTreeMap<&'a TargetId, Vec<(&'a String, &'a String)>> {
+    let mut by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for policy in policies {
+        if let Some(action) = &policy.action
+            && let Some(reading) = readings.get(&policy.name)
+        {
+            let metric = &policy.indicator.selector.name;
+            by_target.entry(&action.target).or_default().push((metric, reading));
+        }
+    }
+    // Several policies of a target often have the same reading.
+    by_target.values_mut().for_each(Vec::dedup);
+    by_target
 }
 
 /// Returns the main reading of each policy on which enough replicas agree. Earlier releases serve none.
@@ -201,22 +215,28 @@ impl<'a> States<'a> {
     /// Indexes the cluster's findings and problems by target and policy.
     pub(super) fn new(loaded: Loaded<'a>) -> Self {
         let status = &loaded.agreement.status;
+        // A detector is still learning, or has seen only a constant value so far.
         let learning =
             status.hindered.iter().filter(|blocked| ["learning", "constant"].contains(&blocked.by.as_str()));
         let mut problems = Vec::from_iter(loaded.view.health.iter());
-        // The most urgent come last, because the last problem of each subject stays in the maps.
+        // Sort the most urgent last, because a later entry in the maps replaces an earlier one.
         problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.kind)));
-        let genesis = loaded.genesis;
+
         // A problem of a policy that pages people is also shown on that policy's target.
-        let pages =
-            problems.iter().filter(|problem| problem.severity == Severity::Page).filter_map(|problem| {
-                let Subject::Policy(name) = &problem.subject else { return None };
-                let policy = &genesis.policies[genesis.policy_index(name)?];
-                Some((&policy.action.as_ref()?.target, *problem))
-            });
+        let genesis = loaded.genesis;
+        let mut pages = BTreeMap::new();
+        for problem in &problems {
+            if problem.severity == Severity::Page
+                && let Subject::Policy(name) = &problem.subject
+                && let Some(index) = genesis.policy_index(name)
+                && let Some(action) = &genesis.policies[index].action
+            {
+                pages.insert(&action.target, *problem);
+            }
+        }
         Self {
             loaded,
-            pages: pages.collect(),
+            pages,
             firing: firing_policies(status).collect(),
             learning: learning.map(|blocked| blocked.policy.as_str()).collect(),
             problems: problems.into_iter().map(|problem| (&problem.subject, problem)).collect(),
@@ -253,6 +273,7 @@ impl<'a> States<'a> {
             Some(problem) => return describe_problem(problem),
             None if self.firing.contains(policy.name.as_str()) => (Tone::Warning, "firing"),
             None if self.learning.contains(policy.name.as_str()) => (Tone::Active, "learning"),
+            // Its finding is a recommended size, not a symptom.
             None if policy.recommends() => (Tone::Good, "scaling"),
             None => (Tone::Quiet, "not firing"),
         };
@@ -295,8 +316,7 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         rows.sort_by_cached_key(|policy| {
             let is_firing = states.firing.contains(policy.name.as_str());
             let (tone, _) = states.of_policy(policy);
-            // Healthy and quiet policies keep their order.
-            (!is_firing, tone.min(Tone::Good))
+            (std::cmp::Reverse(is_firing), sort_key_by_urgency(tone))
         });
         let render_row = |policy: &&Policy| {
             let (tone, state) = states.of_policy(policy);

@@ -39,6 +39,7 @@ pub(crate) async fn show(context: Context) -> Response {
 /// activity.
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
+    // The console checks the age of the signed heads itself, in case the replicas wrongly report good health.
     let stale = if view.health.level == ServiceLevel::Holding {
         None // The replicas already report that nothing is certified.
     } else {
@@ -90,7 +91,8 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
     Ok(Page::new(if tone == Tone::Good { "Overview" } else { "(!) Overview" }, content))
 }
 
-/// Returns a problem if no quorum has signed a head recently. Replicas cannot hide this, unlike the rest of their health.
+/// Returns a problem if no quorum has signed a head recently. Heads are verified, so faulty replicas cannot
+/// hide this problem, as they could those that they report themselves.
 fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
     let text = match &view.heads {
         Some(heads) if view.fetched_ms.since(heads.time) <= genesis.parameters.stale_after => return None,
@@ -107,11 +109,13 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
 
 /// Returns the list of problems, each with its next step.
 fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Markup {
+    // Returns the number of replicas that report a problem, or `None` if no agreement can be expected.
     let reported_by = |cause: &Problem| {
+        // A line borrows its problems from `health`, except those that the console has added.
         let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause))?;
-        // There is no agreement to show if the console found the problem, or if only one replica can observe
-        // it.
-        (merged.reported_by > 0 && !cause.kind.is_local()).then_some(merged.reported_by)
+        let is_found_by_console = merged.reported_by == 0;
+        let is_visible_to_one_replica = cause.kind.is_local();
+        if is_found_by_console || is_visible_to_one_replica { None } else { Some(merged.reported_by) }
     };
     html! {
         @if lines.is_empty() { (empty("No problems.")) }
@@ -132,7 +136,8 @@ fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -
 /// Returns the address of the page on which a problem's next step is taken or explained.
 fn next_page(line: &ProblemLine<'_>) -> String {
     let cause = line.cause();
-    // A line lists its causes first. Several causes of one kind link to a filtered list.
+    // A line has its causes first, then their consequences. If the second problem is of the same kind as the
+    // first, the line is about several subjects, and links to a filtered list.
     let has_one_subject = line.problems.get(1).is_none_or(|next| next.kind != cause.kind);
     match &cause.subject {
         Subject::Policy(name) if has_one_subject => address("policy", &[("name", name)]),
@@ -157,13 +162,18 @@ fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> 
         .count();
     let stopped = status.targets.iter().filter(|row| !row.stopped_by.is_empty()).count();
     let firing = Vec::from_iter(firing_policies(status));
-    let tile = |link: &str, name: &str, value: String, note: Markup| html! { a.card href=(link) { small { (name) } b { (value) } small { (note) } } };
+    let tile = |link: &str, name: &str, value: String, note: Markup| {
+        html! { a.card href=(link) { small { (name) } b { (value) } small { (note) } } }
+    };
     let quorum = context.link.roots.newest_root().committee().size().quorum();
+    let quorum_note = html! { @if quorum > 1 { "a quorum is " (quorum) } };
+    let targets_link = if stopped > 0 { "targets?show=stopped" } else { "targets" };
+    let policies_link = if firing.is_empty() { "policies" } else { "policies?show=firing" };
     html! {
         div.tiles {
-            (tile("committee", "Replicas ready", format!("{ready} of {}", view.statuses.len()), html! { @if quorum > 1 { "a quorum is " (quorum) } }))
-            (tile(if stopped > 0 { "targets?show=stopped" } else { "targets" }, "Targets", status.targets.len().to_string(), html! { (stopped) " stopped" }))
-            (tile(if firing.is_empty() { "policies" } else { "policies?show=firing" }, "Policies firing", firing.len().to_string(), html! { "of " (genesis.policies.len()) }))
+            (tile("committee", "Replicas ready", format!("{ready} of {}", view.statuses.len()), quorum_note))
+            (tile(targets_link, "Targets", status.targets.len().to_string(), html! { (stopped) " stopped" }))
+            (tile(policies_link, "Policies firing", firing.len().to_string(), html! { "of " (genesis.policies.len()) }))
         }
         @if !firing.is_empty() { p.notice.warning {
             "Firing now: "

@@ -78,11 +78,12 @@ async fn build(
 async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Certified<Plan>> {
     let after = seq.saturating_sub(1).to_string();
     let before = seq.saturating_add(1).to_string();
-    let query = [("target", target.as_str()), ("after", &after), ("before", &before)];
-    // Replicas of earlier releases reject `before`, so the second path omits it.
-    let paths = [&query[..], &query[..2]].map(|query| address(routes::PLANS, query));
+    // Both bounds are exclusive. Replicas of earlier releases reject `before`, so the fallback omits it.
+    let path = address(routes::PLANS, &[("target", target.as_str()), ("after", &after), ("before", &before)]);
+    let fallback_path = address(routes::PLANS, &[("target", target.as_str()), ("after", &after)]);
     let ask = |replica: ReplicaClient| {
-        let [path, fallback_path] = paths.clone();
+        let path = path.clone();
+        let fallback_path = fallback_path.clone();
         async move {
             match replica.get(&path, MAX_PAGE_BYTES).await {
                 Err(_) => replica.get(&fallback_path, MAX_PAGE_BYTES).await.map_err(NoAnswer::new),
@@ -113,7 +114,8 @@ async fn fetch_outcome(context: &Context, target: &TargetId, seq: u64) -> Result
         return Ok(history);
     }
     // Replicas of earlier releases cannot select one plan, so fetch the entries of many and filter them here.
-    let mut history = History::fetch(context, &filter("plans", "true".to_owned()), 8 * MAX_ENTRIES).await?;
+    let entries_to_search = 8 * MAX_ENTRIES;
+    let mut history = History::fetch(context, &filter("plans", "true".to_owned()), entries_to_search).await?;
     history.entries.retain(|(entry, _)| entry.plan == Some(CycleNumber::new(seq)));
     Ok(history)
 }

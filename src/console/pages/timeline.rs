@@ -74,7 +74,16 @@ impl Span {
     }
 }
 
-/// Returns the chart of these policies and of their target.
+/// Returns the time between two points of a chart. It is a whole number of windows, and gives at most about
+/// [`POINTS`] points.
+fn chart_step_ms(span: Span, window: Millis) -> u64 {
+    let shortest_step_ms = span.length().as_millis() / POINTS;
+    let windows_per_step = shortest_step_ms.div_ceil(window.as_millis()).max(1);
+    windows_per_step * window.as_millis()
+}
+
+/// Returns the chart for the last `span`: a panel with each policy's readings, a panel with the target's
+/// state if its status `row` is given, and marks for the events in the history.
 pub(super) async fn timeline(
     context: &Context,
     policies: &[&Policy],
@@ -82,12 +91,11 @@ pub(super) async fn timeline(
     span: Span,
 ) -> Markup {
     let Ok(loaded) = context.loaded() else { return html! {} };
-    let window = loaded.genesis.parameters.window.as_millis();
-    // The step between points is a whole number of windows.
-    let step = (span.length().as_millis() / POINTS).div_ceil(window).max(1) * window;
+    let step_ms = chart_step_ms(span, loaded.genesis.parameters.window);
     let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
-    // Whole steps give the same points in every request.
-    let period = UnixMillis::new(end.minus(span.length()).as_millis() / step * step)..end;
+    // The start is rounded down to a whole step, so that every request gives the same points.
+    let steps_since_1970 = end.minus(span.length()).as_millis() / step_ms;
+    let period = UnixMillis::new(steps_since_1970 * step_ms)..end;
 
     let subject = match row {
         Some(row) => ("target", row.target.to_string()),
@@ -97,21 +105,21 @@ pub(super) async fn timeline(
     let readings = async {
         let mut panels = Vec::new();
         for policy in policies.iter().take(MAX_POLICIES) {
-            panels.push(reading_panel(context, policy, &period, step).await);
+            panels.push(reading_panel(context, policy, &period, step_ms).await);
         }
         panels
     };
-    let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, MAX_ITEMS_PER_PAGE - 1));
+    // One more entry is requested to detect older ones, and all must fit in one response.
+    let max_entries = MAX_ITEMS_PER_PAGE - 1;
+    let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, max_entries));
 
     // Show only the first error, and still draw what was fetched.
-    let failure = panels
-        .iter()
-        .find_map(|panel| panel.as_ref().err())
-        .or(history.as_ref().err())
-        .map(|error| or_failure(Err(error)));
-    let mut panels = Vec::from_iter(panels.into_iter().flatten());
+    let panel_error = panels.iter().find_map(|panel| panel.as_ref().err());
+    let first_error = panel_error.or(history.as_ref().err());
+    let failure = first_error.map(|error| or_failure(Err(error)));
+    let mut panels = Vec::from_iter(panels.into_iter().filter_map(Result::ok));
     let entries = Vec::from_iter(history.iter().flat_map(History::confirmed));
-    let start = fit_start(&panels, entries.first().map(|entry| entry.time_ms), &period, step);
+    let start = fit_start(&panels, entries.first().map(|entry| entry.time_ms), &period, step_ms);
     let has_more = history.as_ref().is_ok_and(|history| history.has_more);
     if let Some(row) = row {
         // Only a complete history shows which state the target had at the start of the period.
@@ -141,15 +149,16 @@ fn fit_start(
     panels: &[Panel],
     first_event: Option<UnixMillis>,
     period: &Range<UnixMillis>,
-    step: u64,
+    step_ms: u64,
 ) -> UnixMillis {
+    /// The axis is at least this long, however recent the first point is.
+    const MIN_STEPS: u64 = 12;
     let first_point = |panel: &Panel| match &panel.plot {
         Plot::Readings(points, _) => points.first().map(|point| point.at),
         Plot::States(_) => None,
     };
     let start = panels.iter().filter_map(first_point).chain(first_event).min().unwrap_or(period.start);
-    // Show at least 12 steps, however recent the first point is.
-    start.min(period.end.minus(Millis::new(12 * step)))
+    start.min(period.end.minus(Millis::new(MIN_STEPS * step_ms)))
 }
 
 /// Fetches a policy's readings and thresholds for `period`, and returns the panel of those on which replicas
@@ -158,11 +167,15 @@ async fn reading_panel(
     context: &Context,
     policy: &Policy,
     period: &Range<UnixMillis>,
-    step: u64,
+    step_ms: u64,
 ) -> Result<Panel, ClientError> {
-    let times = [("since", period.start.as_millis()), ("until", period.end.as_millis()), ("step", step)];
-    let query = times.map(|(key, value)| (key, Some(value.to_string())));
-    let path = with_query(routes::READINGS, &[&query[..], &[("policy", Some(policy.name.clone()))]].concat());
+    let query = [
+        ("since", Some(period.start.as_millis().to_string())),
+        ("until", Some(period.end.as_millis().to_string())),
+        ("step", Some(step_ms.to_string())),
+        ("policy", Some(policy.name.clone())),
+    ];
+    let path = with_query(routes::READINGS, &query);
     let ask = |replica: ReplicaClient| {
         let path = path.clone();
         async move { fetch_page_up_to::<ReadingsPage>(&replica, &path, MAX_PAGE_BYTES).await }
@@ -181,6 +194,7 @@ async fn reading_panel(
         median: reading.median,
         high: reading.high.unwrap_or(f64::INFINITY),
     };
+    // `starts_at` and `ends_at` are not times, but the values at which the symptom starts and ends.
     let threshold = |period: Range<UnixMillis>, condition: &ThresholdPeriod| {
         Some(Threshold { period, starts_at: condition.starts_at?, ends_at: condition.ends_at? })
     };
@@ -207,20 +221,30 @@ fn agreed_points<'a>(pages: &[&'a ReadingsPage], min_replicas: usize) -> (Vec<&'
             by_time.entry(at).or_default().push(point);
         }
     }
-    let chosen = by_time.values().filter_map(|versions| most_frequent(versions, |version| *version));
-    let (points, counts): (Vec<_>, Vec<_>) =
-        chosen.filter(|(_, count)| *count >= min_replicas).map(|(point, count)| (*point, count)).unzip();
-    (points, counts.into_iter().min().unwrap_or(0))
+    let mut points = Vec::new();
+    let mut replica_counts = Vec::new();
+    for versions in by_time.values() {
+        if let Some((point, count)) = most_frequent(versions, |version| *version)
+            && count >= min_replicas
+        {
+            points.push(*point);
+            replica_counts.push(count);
+        }
+    }
+    (points, replica_counts.into_iter().min().unwrap_or(0))
 }
 
-/// Returns the conditions that at least `min_replicas` replicas have for each time. The ends of their own
-/// periods differ, because each replica starts recording at another time.
+/// Returns the periods up to `end` in which at least `min_replicas` replicas report the same condition for a
+/// policy, each with that condition. The replicas' own periods differ, because each starts recording at
+/// another time. So the time axis is cut wherever any period starts or ends, and each piece is decided
+/// separately.
 fn agreed_thresholds<'a>(
     pages: &[&'a ReadingsPage],
     min_replicas: usize,
     end: UnixMillis,
 ) -> Vec<(Range<UnixMillis>, &'a ThresholdPeriod)> {
     let periods = |page: &&'a ReadingsPage| page.thresholds.iter().take(MAX_THRESHOLDS);
+    // What is compared: the indicator, and the values at which the symptom starts and ends.
     let content =
         |condition: &'a ThresholdPeriod| (&condition.indicator, condition.starts_at, condition.ends_at);
     let times = pages
@@ -258,8 +282,8 @@ fn states(
     known_from: Option<UnixMillis>,
     end: UnixMillis,
 ) -> Vec<(UnixMillis, DesiredState)> {
-    // Entries from earlier releases have no states. Unless it is a refusal, such an entry may be a change, so
-    // the state before it is unknown.
+    // `states` is the target's state before and after an entry. Entries from earlier releases lack it. Unless
+    // such an entry is a refusal, it may still be a change, and the state before it is then unknown.
     let may_change = |entry: &&&HistoryEntry| {
         matches!(entry.kind, HistoryKind::Receipt | HistoryKind::ManualChange)
             && (entry.states.is_some() || entry.outcome.as_deref() != Some("refused"))
