@@ -64,29 +64,19 @@ impl<'a> DatasetAccess<'a> {
         let (outputs, inputs): (Vec<&DatasetMention>, Vec<&DatasetMention>) =
             mentions.iter().partition(|mention| mention.write.is_some());
 
-        let rows = |side: &[&DatasetMention]| mentioned_rows(side, runs.uses_rules_3());
-        let declared_write = outputs.iter().filter_map(|output| output.write).max();
+        // The SQL may refer to the data set by its own name, or by one that a symlink gives it.
         let mut names = mentions.iter().flat_map(|mention| mention.symlinks.iter().chain([&mention.dataset]));
-        let by_sql =
+        let sql_effect =
             script.and_then(|script| names.find_map(|dataset| script.effect_on_table(&dataset.name)));
-        // SQL is more precise than the event, unless it misses a write that the event declares.
-        let mut effect = match by_sql {
-            Some(effect) if effect.write.is_some() || declared_write.is_none() => effect.clone(),
-            Some(_) | None => TableEffect {
-                read: (!inputs.is_empty()).then(RowSet::default),
-                write: declared_write.map(|how| (how, RowSet::default())),
-                ..TableEffect::default()
-            },
-        };
-        effect.read = effect.read.map(|read| read.intersection(rows(&inputs)));
-        effect.write = effect.write.map(|(how, written)| (how, written.intersection(rows(&outputs))));
+        let effect = combine_effect(sql_effect, &inputs, &outputs, runs.uses_rules_3());
 
+        // Each version comes with the phase of the run that reported it. The earliest one is what the run read.
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
         // A written version counts only once the run has completed.
         let written = outputs
             .iter()
             .filter_map(|mention| mention.version.as_ref())
-            .find(|(at, _)| *at == RunPhase::Complete);
+            .find(|(phase, _)| *phase == RunPhase::Complete);
         let is_write_unknown = matches!(effect.write, Some((WriteKind::Unknown, _)));
         Some(Self {
             awaits_sql: is_write_unknown && statements::awaits_sql(runs, run, script.is_some()),
@@ -130,17 +120,46 @@ impl<'a> DatasetAccess<'a> {
     }
 }
 
+/// Returns what a run does to one data set. `sql_effect` is what its SQL shows, and `inputs` and `outputs` are its
+/// events' mentions of the data set.
+fn combine_effect(
+    sql_effect: Option<&TableEffect>,
+    inputs: &[&DatasetMention],
+    outputs: &[&DatasetMention],
+    uses_rules_3: bool,
+) -> TableEffect {
+    let declared_write = outputs.iter().filter_map(|output| output.write).max();
+    let all_rows = RowSet::default;
+    // SQL is more precise than the events, unless it misses a write that they declare.
+    let mut effect = match sql_effect {
+        Some(effect) if effect.write.is_some() || declared_write.is_none() => effect.clone(),
+        Some(_) | None => TableEffect {
+            read: (!inputs.is_empty()).then(all_rows),
+            write: declared_write.map(|kind| (kind, all_rows())),
+            ..TableEffect::default()
+        },
+    };
+    // In both cases, the events may narrow the rows, for example to one partition.
+    effect.read = effect.read.map(|rows| rows.intersection(mentioned_rows(inputs, uses_rules_3)));
+    effect.write =
+        effect.write.map(|(kind, rows)| (kind, rows.intersection(mentioned_rows(outputs, uses_rules_3))));
+    effect
+}
+
 /// Returns the rows that a run's inputs, or its outputs, name in one data set.
 fn mentioned_rows(mentions: &[&DatasetMention], uses_rules_3: bool) -> RowSet {
     // Often only one of a run's events names partitions, so mentions without any are ignored. From rules 3
     // on, a spelling can itself select a partition, so this is decided for each spelling.
     let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
     for mention in mentions {
-        let named = by_spelling.entry(uses_rules_3.then_some(mention.spelling)).or_default();
+        // Under rules 2, all spellings share one group.
+        let group = if uses_rules_3 { Some(mention.spelling) } else { None };
+        let named = by_spelling.entry(group).or_default();
         if !mention.rows.is_all_rows() {
             named.push(mention.rows.clone());
         }
     }
+    // A group that names no partition covers all rows, which is the default.
     let union = |sets: Vec<RowSet>| sets.into_iter().reduce(RowSet::union).unwrap_or_default();
     union(by_spelling.into_values().map(union).collect())
 }
@@ -177,9 +196,12 @@ pub(crate) fn accesses_by_dataset<'a>(
         // A task and its Spark job name the same output. The job's information is more precise, so the task's
         // access is dropped.
         let writers = accesses.iter().filter(|access| access.write_kind().is_some());
-        let wrappers: BTreeSet<NameHash> = writers.flat_map(|access| order.ancestors(access.run)).collect();
+        let ancestors_of_writers: BTreeSet<NameHash> =
+            writers.flat_map(|access| order.ancestors(access.run)).collect();
         accesses.retain(|access| {
-            access.write_kind() != Some(WriteKind::Unknown) || !wrappers.contains(&access.run.name.key)
+            let is_superseded = access.write_kind() == Some(WriteKind::Unknown)
+                && ancestors_of_writers.contains(&access.run.name.key);
+            !is_superseded
         });
         accesses.sort_by_key(|access| access.from);
         if runs.uses_rules_3() {
@@ -199,11 +221,14 @@ fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.valid_runs().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
         mentions.flat_map(|mention| mention.symlinks.iter().map(|link| (link, &mention.dataset))).collect();
-    pairs
-        .iter()
-        .copied()
-        .filter(|(link, target)| target < link || !pairs.contains(&(*target, *link)))
-        .collect()
+    let mut targets = BTreeMap::new();
+    for &(link, target) in &pairs {
+        let is_mutual = pairs.contains(&(target, link));
+        if !is_mutual || target < link {
+            targets.insert(link, target);
+        }
+    }
+    targets
 }
 
 /// Records the data sets that have several spellings, or whose name resembles that of another one.
@@ -239,23 +264,26 @@ fn record_naming_problems<'a>(
     }
 }
 
-/// Links each write to the nearest access by an upstream task with which it forms one change.
+/// Links each write to the nearest access by an upstream task with which it forms one change. That is a read
+/// before an update, or a delete before an insert. The upstream access is stored as the write's `opening`.
 fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'_>) {
-    let mut by_workflow: BTreeMap<NameHash, Vec<usize>> = BTreeMap::new();
+    let mut indexes_by_workflow: BTreeMap<NameHash, Vec<usize>> = BTreeMap::new();
     for index in 0..accesses.len() {
         let later = &accesses[index];
         let Some(workflow) = later.run.facts.parent else { continue };
-        let earlier = by_workflow.entry(workflow).or_default();
-        let opening = earlier.iter().rev().take(MAX_EARLIER_ACCESSES).find_map(|&first| {
-            let upstream = &accesses[first];
+        let earlier_indexes = indexes_by_workflow.entry(workflow).or_default();
+        let mut nearest_first = earlier_indexes.iter().rev().take(MAX_EARLIER_ACCESSES);
+        let linked = nearest_first.find_map(|&upstream_index| {
+            let upstream = &accesses[upstream_index];
             let combined = upstream.combine_with_later(later)?;
-            order.is_before(upstream.run, later.run).then_some((first, combined))
+            order.is_before(upstream.run, later.run).then_some((upstream_index, combined))
         });
-        earlier.push(index);
-        if let Some((first, opening)) = opening {
-            // The only upstream write that combines with a later one is a delete.
-            accesses[first].is_refilled = opening.own.write.is_some();
-            accesses[index].opening = Some(opening);
+        earlier_indexes.push(index);
+        if let Some((upstream_index, combined)) = linked {
+            // The only upstream write that combines with a later one is a delete, whose rows this write refills.
+            let is_upstream_delete = combined.own.write.is_some();
+            accesses[upstream_index].is_refilled = is_upstream_delete;
+            accesses[index].opening = Some(combined);
         }
     }
 }

@@ -50,7 +50,7 @@ struct WaitNode<'a> {
 }
 
 /// Returns one deadlock hazard for each pool that has a task that can never start or finish, according to a
-/// snapshot of a workflow engine's pools.
+/// snapshot of a workflow engine's pools. A sensor is a task that holds a slot while it waits for another job.
 pub(crate) fn find_deadlocks_in_pools(snapshot: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
     let EventContent::Pools(pools) = &snapshot.content else { return Vec::new() };
     let nodes = build_wait_graph(snapshot, pools, sensors);
@@ -113,7 +113,8 @@ fn build_wait_graph<'a>(
     nodes
 }
 
-/// Adds an edge from each sensor to the nodes that hold up a job that it waits for.
+/// Adds an edge from each sensor (a task that waits for other jobs) to the nodes that hold up one of those jobs.
+/// A node holds up its own job, the jobs downstream of it, and the task groups and workflows that contain them.
 fn add_sensor_waits(nodes: &mut [WaitNode<'_>], running_sensors: &BTreeMap<&str, &LineageRun>) {
     // For each job that a sensor waits for, find the nodes that must finish before that job can.
     let awaited = running_sensors.values().flat_map(|sensor| awaited_jobs(sensor));
@@ -127,25 +128,26 @@ fn add_sensor_waits(nodes: &mut [WaitNode<'_>], running_sensors: &BTreeMap<&str,
         }
     }
     for (index, node) in nodes.iter_mut().enumerate() {
-        let awaited =
-            node.sensor.into_iter().flat_map(awaited_jobs).flat_map(|job| &holding_up[job.as_str()]);
-        // A sensor that names its own workflow waits for an earlier run of it.
-        node.waits_for.extend(awaited.filter(|other| **other != index));
+        let Some(sensor) = node.sensor else { continue };
+        let blockers = awaited_jobs(sensor).iter().flat_map(|job| &holding_up[job.as_str()]);
+        // A sensor that names its own workflow waits for an earlier run of it, and not for itself.
+        node.waits_for.extend(blockers.filter(|other| **other != index));
     }
 }
 
-/// Returns the indexes of the stuck tasks, by graph reduction (CIRCLE-3).
+/// Returns the indexes of the tasks that can never finish (CIRCLE-3). It assumes that all are stuck, and then
+/// repeatedly frees a task that the remaining ones do not block. A sensor is a task that waits for other jobs.
 fn find_stuck_tasks(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
     let mut stuck: BTreeSet<usize> = (0..nodes.len()).collect();
-    // For a sensor, count the stuck tasks that it waits for. For any other task, count the slots that they
-    // hold.
+    // `blocked` measures how much each task is blocked. For a sensor, it is the number of stuck tasks that it
+    // waits for. For a task that waits for a slot, it is the number of slots that stuck tasks hold.
     let weight = |node: &WaitNode<'_>, other: usize| {
         if node.sensor.is_some() { 1 } else { u64::from(nodes[other].claim.slots) }
     };
     let mut blocked: Vec<u64> =
         nodes.iter().map(|node| node.waits_for.iter().map(|task| weight(node, *task)).sum()).collect();
-    // CIRCLE-1, CIRCLE-2: a sensor tolerates no stuck task. A waiting task needs only its own slots to be
-    // free.
+    // CIRCLE-1, CIRCLE-2: a sensor needs every awaited task to finish. A waiting task can start as long as the
+    // stuck tasks leave enough of the pool's slots for it.
     let tolerated = |node: &WaitNode<'_>| {
         if node.sensor.is_some() { 0 } else { u64::from(node.pool.slots - node.claim.slots) }
     };
@@ -204,8 +206,26 @@ fn build_hazard(
     hazard
 }
 
-/// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4).
+/// Estimates when a task that started at `task_start` became ready: when the previous task of its workflow ended,
+/// or else when the workflow started. Returns `None` unless the workflow is known to have started earlier.
+fn estimate_ready_time(
+    workflow: &LineageRun,
+    task_start: UnixMillis,
+    task_ends_by_workflow: &BTreeSet<(NameHash, UnixMillis)>,
+) -> Option<UnixMillis> {
+    let workflow_start = workflow.start_time()?;
+    if workflow_start >= task_start {
+        return None;
+    }
+    let key = workflow.name.key;
+    let previous_end = task_ends_by_workflow.range((key, workflow_start)..=(key, task_start)).next_back();
+    Some(previous_end.map_or(workflow_start, |(_, at)| *at))
+}
+
+/// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4). A sensor is a task that
+/// holds a slot while it waits for another job.
 pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
+    // The failed sensors, by namespace, awaited job and time of failure.
     let mut failed_sensors: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
     for sensor in sensors {
         if let Some((at, RunEnding::Failed)) = sensor.end_time_and_outcome() {
@@ -214,20 +234,15 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
             }
         }
     }
-    let ends: BTreeSet<(NameHash, UnixMillis)> =
+    let task_ends_by_workflow: BTreeSet<(NameHash, UnixMillis)> =
         runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end_time()?))).collect();
     // A task was deadlocked if it had long been ready, and started just after its sensors failed.
     let infer_hazard = |task: &LineageRun| {
         let start = task.start_time()?;
         let workflow = runs.parent(task)?;
-        let key = workflow.name.key;
-        let workflow_start = workflow.start_time().filter(|workflow_start| *workflow_start < start)?;
-        // Assume that the task became ready when the previous task of its workflow ended.
-        let ready = ends
-            .range((key, workflow_start)..=(key, start))
-            .next_back()
-            .map_or(workflow_start, |(_, at)| *at);
+        let ready = estimate_ready_time(workflow, start, &task_ends_by_workflow)?;
         let namespace = task.name.namespace.as_str();
+        // The sensors that waited for `job`, and failed just before the task started.
         let recent_failures = |job| {
             failed_sensors.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start))
         };

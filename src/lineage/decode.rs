@@ -101,8 +101,9 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>
     )
 }
 
-/// Decodes a request body like [`decode`], under the given rules version. Rules 3 limit the amount of SQL per
-/// request.
+/// Decodes a body with one OpenLineage event or a list of them, under the given rules version. Returns one result
+/// for each event: the event, `None` if it describes no run, or its rejection. A rejection may carry a
+/// placeholder, which records what the lost event was about. Rules 3 limit the amount of SQL per request.
 pub fn decode_with_version(
     body: &[u8],
     version: RulesVersion,
@@ -125,10 +126,11 @@ pub fn decode_with_version(
             event => event.map_err(|error| rejection(error.into())),
         }
     };
-    decode_each_event(body, decode, |event| match event {
+    let size_of = |result: &Result<Option<LineageEvent>, Rejection>| match result {
         Ok(event) => encoded_size(event),
         Err(rejection) => rejection.placeholder.as_ref().map_or(0, encoded_size),
-    })
+    };
+    decode_each_event(body, decode, size_of)
 }
 
 /// Applies `decode` to each event in the body. Fails once the results, as measured by `size_of`, exceed the
@@ -144,11 +146,13 @@ fn decode_each_event<T>(
     let events =
         if json.is_list() { json.list_items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
     let mut bytes_left = MAX_DECODED_BYTES.max(body.len());
-    let within_limit = |event: T| {
+    let mut decoded = Vec::new();
+    for json in events {
+        let event = decode(EventFields::from_json(json));
         bytes_left = bytes_left.checked_sub(size_of(&event)).ok_or(BadBody::TooMany)?;
-        Ok(event)
-    };
-    events.into_iter().map(|json| decode(EventFields::from_json(json))).map(within_limit).collect()
+        decoded.push(event);
+    }
+    Ok(decoded)
 }
 
 /// The top-level members of an event.
@@ -180,15 +184,35 @@ impl<'a> EventFields<'a> {
             "resource",
             "sequence",
         ];
-        let outer @ [wrapped, received, ..] = json.fields(FIELD_NAMES);
+        // One pass reads the members of both forms, so that an event without a wrapper is scanned only once.
+        let outer = json.fields(FIELD_NAMES);
+        let [wrapped, received, ..] = outer;
         let [_, _, time, kind, run, job, inputs, outputs, resource, sequence] =
             if wrapped.is_object() { wrapped.fields(FIELD_NAMES) } else { outer };
         Self { received, time, kind, run, job, inputs, outputs, resource, sequence }
     }
 }
 
-/// Builds a placeholder for a rejected event, from the valid parts of its run and data sets. Returns `None`
-/// if it names neither, or under rules 2, which have no placeholders.
+/// Returns one mention for each valid input and output of a rejected event, or `None` if it has too many.
+fn salvage_mentions(fields: EventFields<'_>, version: RulesVersion) -> Option<Vec<DatasetMention>> {
+    let mut by_dataset = BTreeMap::new();
+    // Outputs come last, so that a data set that is both read and written counts as written.
+    for (list, write) in [(fields.inputs, None), (fields.outputs, Some(WriteKind::Unknown))] {
+        for json in list.list_items(MAX_EVENTS)? {
+            let Ok(mentions) = decode_dataset_mentions(json, write, RunPhase::Running, version) else {
+                continue;
+            };
+            by_dataset.extend(mentions.into_iter().map(|mention| (mention.dataset.clone(), mention)));
+        }
+    }
+    if by_dataset.len() > 2 * MAX_LIST_LENGTH {
+        return None;
+    }
+    Some(by_dataset.into_values().collect())
+}
+
+/// Builds a placeholder, which records what a rejected event was about, from the valid parts of its run and data
+/// sets. Returns `None` if it names neither, or under rules 2, which have no placeholders.
 fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
     if version < RulesVersion::Three || (!fields.run.is_object() && kind.is_empty()) {
@@ -198,20 +222,9 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
 
     let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| decode_name(json, "").ok());
     // If the event names too many data sets to list, all data sets become unknown.
-    let mut by_dataset = BTreeMap::new();
-    for (side, write) in [(fields.inputs, None), (fields.outputs, Some(WriteKind::Unknown))] {
-        let Some(items) = side.list_items(MAX_EVENTS) else {
-            return Some(LineageEvent::unreadable_request_placeholder());
-        };
-        let valid = items
-            .into_iter()
-            .filter_map(|json| decode_dataset_mentions(json, write, RunPhase::Running, version).ok());
-        by_dataset.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
-    }
-    if by_dataset.len() > 2 * MAX_LIST_LENGTH {
+    let Some(mut mentions) = salvage_mentions(fields, version) else {
         return Some(LineageEvent::unreadable_request_placeholder());
-    }
-    let mut mentions = Vec::from_iter(by_dataset.into_values());
+    };
 
     let mention_of =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
@@ -293,6 +306,7 @@ impl Decoder {
                 facet if facet.is_object() => decode_pools(facet.field("pools")).map(EventContent::Pools),
                 _ => run_event(RunPhase::Other),
             },
+            // With these types, a program reports its own locks and accesses.
             "ACQUIRE" => step(StepOperation::Acquire),
             "RELEASE" => step(StepOperation::Release),
             "READ" => step(StepOperation::Read),
@@ -303,10 +317,13 @@ impl Decoder {
         let at = nanos / NANOS_PER_MILLI;
         // Only a recording has arrival times. From rules 3 on, an old event may be merely late, so it is kept
         // apart from those with a wrong clock.
-        let exclusion = match received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
-            received if received.abs_diff(at) <= MAX_DELIVERY_DELAY.as_millis() => ExclusionReason::None,
-            received if received > at && self.version >= RulesVersion::Three => ExclusionReason::Late,
-            _ => ExclusionReason::ClockOff,
+        let received_ms = received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000));
+        let exclusion = if received_ms.abs_diff(at) <= MAX_DELIVERY_DELAY.as_millis() {
+            ExclusionReason::None
+        } else if received_ms > at && self.version >= RulesVersion::Three {
+            ExclusionReason::Late
+        } else {
+            ExclusionReason::ClockOff
         };
         Ok(Some(LineageEvent {
             nanos,
@@ -335,13 +352,17 @@ impl Decoder {
         // dbt names an audit table as the output of every test. Only the test's SQL can show that it is
         // written.
         let is_test = version >= RulesVersion::Three && job_type.field("jobType").uppercase_text() == "TEST";
-        let outputs =
-            decode_list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
-        let all = outputs.chain(decode_list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
-        let mentions = all
-            .filter(|(json, _)| json.is_object())
-            .map(|(json, write)| decode_dataset_mentions(json, write, phase, version));
-        let mentions = mentions.collect::<Result<Vec<_>, _>>()?.concat();
+        let output_write = if is_test { None } else { Some(write) };
+        let outputs = decode_list(outputs, "outputs")?;
+        let inputs = decode_list(inputs, "inputs")?;
+        let mut mentions = Vec::new();
+        for (list, write) in [(outputs, output_write), (inputs, None)] {
+            for json in list {
+                if json.is_object() {
+                    mentions.extend(decode_dataset_mentions(json, write, phase, version)?);
+                }
+            }
+        }
 
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
@@ -431,14 +452,13 @@ fn decode_airflow_facet(airflow: Json<'_>, facts: &mut RunMetadata) {
     facts.pool = decode_name(own_pool, "a pool").or_else(|_| decode_name(pool, "a pool")).ok();
     // A sensor waits for the tasks or the task group that it names, or else for the whole workflow.
     let awaits = decode_name(dag, "a workflow").map(|dag| {
-        let tasks = [external_tasks, external_task, external_group]
-            .into_iter()
-            .map(task_ids)
-            .find(|tasks| !tasks.is_empty());
-        tasks.map_or_else(
-            || vec![dag.clone()],
-            |tasks| tasks.iter().map(|task| format!("{dag}.{task}")).collect(),
-        )
+        for field in [external_tasks, external_task, external_group] {
+            let tasks = task_ids(field);
+            if !tasks.is_empty() {
+                return tasks.iter().map(|task| format!("{dag}.{task}")).collect();
+            }
+        }
+        vec![dag]
     });
     let upstream = if waits_for_all_upstream_tasks(rule) { task_ids(upstream) } else { Vec::new() };
     facts.task = id.text().map(|id| AirflowTask {
@@ -459,14 +479,11 @@ fn waits_for_all_upstream_tasks(rule: Json<'_>) -> bool {
 
 /// Parses a list of task IDs. Airflow may write it as a Python literal: `"['a', 'b']"`.
 fn task_ids(json: Json<'_>) -> Vec<String> {
-    let items = || {
-        json.list_items(MAX_LIST_LENGTH)
-            .unwrap_or_default()
-            .into_iter()
-            .filter_map(Json::text)
-            .collect::<Vec<_>>()
-    };
-    let text = json.text().unwrap_or_else(|| items().join(","));
+    // A JSON list is joined into text, so that both forms are split in the same way.
+    let text = json.text().unwrap_or_else(|| {
+        let items = json.list_items(MAX_LIST_LENGTH).unwrap_or_default();
+        Vec::from_iter(items.into_iter().filter_map(Json::text)).join(",")
+    });
     let ids = text.split(|c: char| !c.is_alphanumeric() && !"_.-".contains(c));
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len()))
         .take(MAX_LIST_LENGTH)
@@ -520,15 +537,18 @@ fn decode_dataset_mentions(
         rows,
     };
 
-    if !is_partition {
-        return Ok(vec![mention]);
-    }
-    // The table may be the whole directory or only this part, so their names are not joined. The run accesses
-    // both.
-    let Some((table, others)) = mention.symlinks.split_first() else { return Ok(vec![mention]) };
-    let table = DatasetMention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
-    let symlinks = mention.symlinks.iter().map(|link| Dataset::from_sql_name(&link.name)).collect();
-    Ok(vec![table, DatasetMention { symlinks, ..mention }])
+    Ok(if is_partition { split_table_from_partition(mention) } else { vec![mention] })
+}
+
+/// Splits the mention of a directory's partition into one for the table that its first symlink names, and one for
+/// the directory. The table may be the whole directory or only this part, so their names must not be linked.
+/// A mention without symlinks is returned as it is.
+fn split_table_from_partition(mention: DatasetMention) -> Vec<DatasetMention> {
+    let Some((table, other_links)) = mention.symlinks.split_first() else { return vec![mention] };
+    let table = DatasetMention { dataset: table.clone(), symlinks: other_links.to_vec(), ..mention.clone() };
+    // The directory keeps only the names by which SQL can refer to it.
+    let sql_names = mention.symlinks.iter().map(|link| Dataset::from_sql_name(&link.name)).collect();
+    vec![table, DatasetMention { symlinks: sql_names, ..mention }]
 }
 
 /// Returns the data set that a symlink names, and possibly its bare SQL name. Returns `None` if it is
@@ -540,8 +560,14 @@ fn decode_symlink(json: Json<'_>, version: RulesVersion) -> Option<Vec<Dataset>>
     // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare
     // name.
     let has_bare_name = version >= RulesVersion::Three && names::is_path(&dataset);
-    let bare = decode_name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
-    Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::from_sql_name)).collect())
+    let mut names = vec![dataset];
+    if has_bare_name
+        && let Ok(bare_name) = decode_name(name, "")
+        && !bare_name.contains('/')
+    {
+        names.push(Dataset::from_sql_name(&bare_name));
+    }
+    Some(names)
 }
 
 /// Returns the canonical name of a data set and the hash of its original spelling.

@@ -104,54 +104,41 @@ impl EventInbox {
                 || is_late_delivery(current, event)
                 || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)))
         };
-        (age > MAX_DELIVERY_DELAY && !self.current_runs.as_ref().is_some_and(is_age_explained))
-            .then_some(EventTimeError::Late(age.as_millis() / 1_000))
+        if age <= MAX_DELIVERY_DELAY || self.current_runs.as_ref().is_some_and(is_age_explained) {
+            return None;
+        }
+        Some(EventTimeError::Late(age.as_millis() / 1_000))
     }
 
-    /// Adds an event that arrives at `now`.
+    /// Adds an event that arrives at `now`. If its timestamp is rejected, a placeholder is buffered instead, which
+    /// records what the lost event was about.
     ///
     /// # Errors
     /// Returns [`EventTimeError`] if the event's timestamp is too far from `now`.
     pub fn add(&mut self, mut event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
         let time_error = self.check_time(&event, now);
-        // `current_runs` is `None` under rules 2, and `Some` from rules 3 on.
-        match (time_error, &mut self.current_runs) {
+        let uses_rules_3 = self.current_runs.is_some();
+        match time_error {
+            // The placeholder marks the rejected event's data sets as unknown.
+            Some(_) if uses_rules_3 => event = event.into_skewed_placeholder().with_time(now),
             // LIVE-5: the rejected event may have been the run's end, so its run is excluded.
-            (Some(time_error), None) => {
+            Some(time_error) => {
                 let EventContent::Run(..) = event.content else { return Err(time_error) };
                 let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
                 let content = EventContent::Run(RunPhase::Other, Box::default());
                 event = LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event };
             }
-            // The placeholder marks the rejected event's data sets as unknown.
-            (Some(_), Some(_)) => event = event.into_skewed_placeholder().with_time(now),
+            // Rules 2 track neither duplicates nor late events.
+            None if !uses_rules_3 => {}
             // A placeholder has no time of its own.
-            (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
-            (None, Some(current)) => {
-                if !self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event))) {
-                    return Ok(()); // The event is a duplicate.
+            None if event.is_placeholder() => event = event.with_time(now),
+            None => {
+                let is_new = self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event)));
+                if !is_new {
+                    return Ok(());
                 }
-                let age = now.since(event.timestamp());
-                let is_unexplained = age > MAX_DELIVERY_DELAY && !is_late_delivery(current, &event);
-                if is_unexplained {
-                    // dbt may send even its own START at its end, so the event that explains this one is
-                    // still to come.
-                    event.exclusion = event.exclusion.max(ExclusionReason::Late);
-                } else {
-                    let start = current.entry(event.run.key).or_insert(earliest_start(&event));
-                    *start = event.timestamp().min(*start);
-                }
-                // LIVE-8: a job's events may arrive as one late burst, and are held until that burst is over.
-                if age > PROCESSING_DELAY
-                    && let Some(parent) = non_airflow_parent_run(&event)
-                {
-                    self.record_late_arrival(parent, now);
-                }
-                if is_unexplained {
-                    self.record_late_arrival(event.run.key, now);
-                }
+                self.track_lateness(&mut event, now);
             }
-            (None, None) => {}
         }
 
         let bytes = encoded_size(&event);
@@ -159,6 +146,30 @@ impl EventInbox {
             self.bytes += bytes;
         }
         time_error.map_or(Ok(()), Err)
+    }
+
+    /// Records how late an accepted event is, from rules 3 on. An old event is marked as late unless its run or
+    /// its parent is known to have been in progress at its timestamp.
+    fn track_lateness(&mut self, event: &mut LineageEvent, now: UnixMillis) {
+        let Some(run_starts) = &mut self.current_runs else { return };
+        let age = now.since(event.timestamp());
+        let is_unexplained = age > MAX_DELIVERY_DELAY && !is_late_delivery(run_starts, event);
+        if is_unexplained {
+            // dbt may send even its own START at its end, so the event that explains this one is still to come.
+            event.exclusion = event.exclusion.max(ExclusionReason::Late);
+        } else {
+            let start = run_starts.entry(event.run.key).or_insert(earliest_start(event));
+            *start = event.timestamp().min(*start);
+        }
+        // LIVE-8: a job's events may arrive as one late burst, and are held until that burst is over.
+        if age > PROCESSING_DELAY
+            && let Some(parent) = non_airflow_parent_run(event)
+        {
+            self.record_late_arrival(parent, now);
+        }
+        if is_unexplained {
+            self.record_late_arrival(event.run.key, now);
+        }
     }
 
     /// Starts or extends the burst of late events from `run` and its child runs (LIVE-8).
@@ -180,9 +191,11 @@ impl EventInbox {
         let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
         // LIVE-8: dbt sends all STARTs before the first end, so its models would appear to run concurrently.
         let awaits_end = |event: &LineageEvent| {
-            let own = (event.exclusion == ExclusionReason::Late).then_some(event.run.key);
-            non_airflow_parent_run(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
-                && !ended.contains(&event.run.key)
+            let is_parent_in_burst =
+                non_airflow_parent_run(event).is_some_and(|parent| self.bursts.contains_key(&parent));
+            let is_in_own_burst =
+                event.exclusion == ExclusionReason::Late && self.bursts.contains_key(&event.run.key);
+            (is_parent_in_burst || is_in_own_burst) && !ended.contains(&event.run.key)
         };
         let due: Vec<LineageEvent> =
             self.events.extract_if(.., |event| event.timestamp() < time && !awaits_end(event)).collect();

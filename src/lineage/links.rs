@@ -58,6 +58,7 @@ impl DatasetLinks {
             neighbours.entry(other).or_default().insert(one);
         }
         // Each connected group of names is represented by the data set of its first link in sorted order.
+        // A name's neighbours are removed when it is visited, so each group is traversed only once.
         let mut groups = BTreeMap::new();
         for (first, _) in all {
             let mut next = vec![first];

@@ -185,6 +185,12 @@ pub struct Tracker {
     missed_at: Option<UnixMillis>,
 }
 
+/// Returns a hash that identifies a race across windows, whatever the order of its two sides.
+fn race_id(race: &Race<'_>) -> NameHash {
+    let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
+    NameHash::hash_value(&(one.min(other), one.max(other), race.kind as u8))
+}
+
 /// A budget of items and bytes that admits values until one does not fit.
 #[derive(Default)]
 struct RetentionBudget {
@@ -344,6 +350,7 @@ impl Tracker {
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let run = side.access.run;
         let last_loss = self.runs.context().history.last_loss;
+        // `missed_at` is reset once the gauges are complete again, whereas `last_loss` is kept.
         let may_have_ended =
             !run.has_reported_end() && self.missed_at.is_some_and(|at| run.last_event_at <= at);
         let may_lack_sql = side.access.from <= last_loss
@@ -353,7 +360,8 @@ impl Tracker {
         self.uses_rules_3() && (may_have_ended || may_lack_sql)
     }
 
-    /// Stores an event according to its kind, and notes in `window` what it affects.
+    /// Stores an event according to its kind, and notes in `window` what it affects. A step is a program's own
+    /// lock or access event, and a gap means that events were missed.
     fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
         let key = event.run.key;
         let at = event.timestamp();
@@ -406,7 +414,7 @@ impl Tracker {
     fn check_window_incomplete(&mut self, since: UnixMillis) -> bool {
         let Some(missed_at) = self.missed_at else { return false };
         let now = self.now;
-        // The loss reaches into this window.
+        // Events of this window, which starts at `since`, may be among the missed ones.
         if since <= missed_at {
             // A missing acquire would make later accesses look unprotected.
             self.steps.retain(|step| step.timestamp() > missed_at);
@@ -425,7 +433,10 @@ impl Tracker {
             }
         }
         let is_partial = self.runs.all().any(may_have_ended);
-        self.missed_at = is_partial.then_some(missed_at);
+        // The loss is forgotten once every run that was open during it has reported again or has expired.
+        if !is_partial {
+            self.missed_at = None;
+        }
         is_partial
     }
 
@@ -437,22 +448,22 @@ impl Tracker {
         let mut counted = BTreeSet::new();
         // Returns whether a race is newly detected, and remembers it for the next window.
         let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
-            let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
             let has_updated_run = race.involves_any(&window.updated_runs);
             // Rules 2 do not remember races.
             if !self.runs.uses_rules_3() {
                 return has_updated_run;
             }
-            let id = NameHash::hash_value(&(one.min(other), one.max(other), race.kind as u8));
+            let id = race_id(race);
+            let was_counted = counted_before.contains(&id);
             // An uncertain race is not counted yet, so it must stay new.
-            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || counted_before.contains(&id)) {
+            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || was_counted) {
                 counted.insert(id);
             }
             // Any run can reveal a race between two others, so a race without an updated run can be new. That
             // is trusted only if the race is more recent than the evicted runs and the history is not full.
             let is_recent = race.sides.iter().any(|side| side.start_time() > self.forgotten_until);
-            !counted_before.contains(&id)
-                && (has_updated_run || (is_recent && counted_before.len() < MAX_REMEMBERED_RACES))
+            let is_history_complete = counted_before.len() < MAX_REMEMBERED_RACES;
+            !was_counted && (has_updated_run || (is_recent && is_history_complete))
         };
 
         let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
@@ -574,9 +585,10 @@ impl Tracker {
             if *count <= MAX_DATASETS {
                 let (attribute, names) = subject.attribute_and_metric_names();
                 let counts = names.iter().copied().zip(values.get(key).copied().unwrap_or_default());
-                let unknown = (UNKNOWN_METRIC, window.unknown.contains(dataset).into());
+                let is_unknown = window.unknown.contains(dataset);
                 // Rules 2 have no gauge for unknown data sets.
-                for (name, value) in counts.chain(self.uses_rules_3().then_some(unknown)) {
+                let unknown_gauge = self.uses_rules_3().then_some((UNKNOWN_METRIC, is_unknown.into()));
+                for (name, value) in counts.chain(unknown_gauge) {
                     let attributes =
                         vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
                     gauges.push(Gauge { name, attributes, value });

@@ -170,6 +170,8 @@ pub(crate) fn find_lock_hazards(
         nested: BTreeMap::new(),
         found: BTreeMap::new(),
     };
+    // A fork orders a parent's steps before those of a child run that starts, and a join does the reverse when
+    // the child ends. Each edge is applied just before the step at which it takes effect.
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
     for (index, step) in steps.iter().enumerate() {
         let mut reset_if_full = |clocks: &mut Clocks<'_>, run| {
@@ -202,8 +204,9 @@ struct RunEdge {
     to: NameHash,
 }
 
-/// Returns the fork and join edges (LOCK-1). Run times have only millisecond precision, so within one
-/// millisecond a run's start is ordered as late as possible and its end as early as possible.
+/// Returns a fork edge from each run's parent at the run's start, and a join edge back at its end (LOCK-1). Each
+/// edge has the index of the step before which it applies. Run times have only millisecond precision, so within
+/// one millisecond a run's start is ordered as late as possible and its end as early as possible.
 fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> {
     let mut first_and_last_steps: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
     for (index, step) in steps.iter().enumerate() {
@@ -235,17 +238,20 @@ fn find_ambiguous_runs<'a>(
     let mut unclear = BTreeMap::new();
     // For each lock, the event that acquired it and the re-entrant depth.
     let mut holders: BTreeMap<ResourceName<'_>, (&LineageEvent, usize)> = BTreeMap::new();
+    let all_events = None;
     let mut mark = |event: &LineageEvent, until: Option<&'a LineageEvent>| {
         flaws.record(Flaw::UnclearSteps, &event.run);
-        let known = unclear.entry(event.run.key).or_insert(until);
+        let last_affected = unclear.entry(event.run.key).or_insert(until);
         // Once all of a run's events are affected, they stay so.
-        *known = known.and(until);
+        if last_affected.is_some() {
+            *last_affected = until;
+        }
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (index, step) in steps.iter().enumerate() {
         let ties_with_previous = index > 0 && instant(&steps[index - 1]) == instant(step);
         if step.event.exclusion != ExclusionReason::None || ties_with_previous {
-            mark(step.event, None);
+            mark(step.event, all_events);
         }
         let holder = holders.get_mut(&step.resource).filter(|(_, depth)| *depth > 0);
         match (step.operation, holder) {
@@ -254,7 +260,7 @@ fn find_ambiguous_runs<'a>(
             (StepOperation::Acquire, holder) => {
                 // Another run still holds the lock, so its release is missing.
                 if let Some((by, _)) = holder {
-                    mark(by, None);
+                    mark(by, all_events);
                 }
                 holders.insert(step.resource, (step.event, 1));
             }
@@ -354,6 +360,7 @@ impl<'a> HappensBeforeChecker<'a> {
 
     /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
     fn record_nested_acquire(&mut self, acquire: &ClockedStep<'a>) {
+        // A nested acquire takes a lock while its run already holds another.
         let mut path = vec![acquire];
         let mut budget = MAX_SEARCHED_LOCK_PAIRS;
         // Cycles that were completed before `since` have already been reported.
@@ -372,13 +379,16 @@ impl<'a> HappensBeforeChecker<'a> {
     }
 
     /// Searches for a lock-order cycle by extending `path`, a chain of nested lock acquisitions, until its
-    /// last run acquires a lock that its first run holds. Returns whether it found a cycle.
+    /// last run acquires a lock that its first run holds. Returns whether it found a cycle, which is then left in
+    /// `path`. `budget` is the number of acquisitions that may still be examined.
     fn find_cycle<'s>(&'s self, path: &mut Vec<&'s ClockedStep<'a>>, budget: &mut usize) -> bool {
         let wanted = path[path.len() - 1].step.resource;
         if path[0].held.iter().any(|lock| lock.resource == wanted) {
             return true;
         }
-        for next in self.nested.get(&wanted).into_iter().flat_map(BTreeMap::values).flatten() {
+        // Follow each acquire by a run that held the wanted lock at that time.
+        let Some(acquires_by_lock) = self.nested.get(&wanted) else { return false };
+        for next in acquires_by_lock.values().flatten() {
             if *budget == 0 || path.len() == MAX_CYCLE_LENGTH {
                 break;
             }
@@ -412,9 +422,9 @@ impl<'a> HappensBeforeChecker<'a> {
         let Some(resource) = trace.iter().map(|clocked| clocked.step.resource).min() else { return };
         // LOCK-5: a hazard is only possible if one of its runs has missing or ambiguously ordered steps.
         let is_unclear = |clocked: &&&ClockedStep<'_>| {
-            self.unclear
-                .get(&clocked.step.run)
-                .is_some_and(|until| until.is_none_or(|until| clocked.step.event <= until))
+            let Some(last_affected) = self.unclear.get(&clocked.step.run) else { return false };
+            // Without a last affected event, all of the run's events are affected.
+            last_affected.is_none_or(|last_affected| clocked.step.event <= last_affected)
         };
         let unclear = trace.iter().find(is_unclear);
         let confidence = if unclear.is_some() { Confidence::Possible } else { Confidence::Observed };

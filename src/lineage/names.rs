@@ -108,25 +108,49 @@ pub(crate) fn strip_port(namespace: &str) -> &str {
     namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
 }
 
+/// The parts of a namespace of the form `scheme://host/path`. The scheme and the host are in lower case.
+struct NamespaceUri<'a> {
+    scheme: String,
+    host: String,
+    path: &'a str,
+}
+
+impl<'a> NamespaceUri<'a> {
+    /// Splits a namespace, and drops its credentials and trailing slashes. Returns `None` if it is not a URI.
+    fn parse(namespace: &'a str) -> Option<Self> {
+        let (scheme, mut rest) = namespace.split_once("://")?;
+        // Only a login with a password is dropped. Azure puts a container name in the same position, without a
+        // colon.
+        if let Some((login, after_login)) = rest.rsplit_once('@')
+            && login.contains(':')
+        {
+            rest = after_login;
+        }
+        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        Some(Self {
+            scheme: scheme.to_ascii_lowercase(),
+            host: host.to_ascii_lowercase(),
+            path: path.trim_end_matches('/'),
+        })
+    }
+}
+
+/// Appends `default_port`, such as `:5432`, to a host that has no port.
+fn with_default_port(host: &str, default_port: &str) -> String {
+    if host.contains(':') { host.to_owned() } else { format!("{host}{default_port}") }
+}
+
 /// Returns the canonical name for a namespace and a name as an event spells them. Rules 2 normalize only the
 /// address and quotes. Later rules also apply the naming conventions of each storage system.
 pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersion) -> CanonicalName {
-    let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
-    let address = namespace.split_once("://").map(|(scheme, rest)| {
-        // Remove credentials that include a password. Azure puts a container name in the same position,
-        // without a colon.
-        let rest =
-            rest.rsplit_once('@').filter(|(login, _)| login.contains(':')).map_or(rest, |(_, rest)| rest);
-        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        (scheme.to_ascii_lowercase(), host.to_ascii_lowercase(), path.trim_end_matches('/'))
-    });
+    let name = if name == "/" { name } else { name.strip_suffix('/').unwrap_or(name) };
     let without_partition = |namespace, name| CanonicalName {
         dataset: Dataset { namespace, name },
         rows: RowSet::default(),
         partition: String::new(),
     };
     // A namespace that is not a URI, such as `bigquery`, has no address to normalize.
-    let Some((written_scheme, host, mut path)) = address else {
+    let Some(NamespaceUri { scheme: written_scheme, host, mut path }) = NamespaceUri::parse(namespace) else {
         return match version {
             RulesVersion::Two => without_partition(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
             RulesVersion::Three | RulesVersion::Four => {
@@ -135,20 +159,21 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
         };
     };
 
-    let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
     let (scheme, port, _) = scheme_conventions(&written_scheme);
     if version == RulesVersion::Two {
+        // Rules 2 have aliases and default ports only for these schemes.
         let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
         let (scheme, port) = if is_known { (scheme, port) } else { (&*written_scheme, "") };
         return without_partition(
-            format!("{scheme}://{}{path}", with_port(&host, port)),
+            format!("{scheme}://{}{path}", with_default_port(&host, port)),
             name.replace(QUOTE_CHARACTERS, ""),
         );
     }
 
     let mut name = name.to_owned();
     if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {
-        // The path may start in the namespace, and the name may repeat the namespace.
+        // For a file store, the whole path belongs in the name. It may start in the namespace, or the name may
+        // be a complete URI that repeats the namespace.
         name = match name.split_once("://") {
             Some((_, uri)) => uri[uri.find('/').unwrap_or(uri.len())..].to_owned(),
             None => format!("{path}/{name}"),
@@ -159,10 +184,8 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
     if scheme == "file" && ["", "localhost"].contains(&host.as_str()) {
         return normalize_name(scheme.to_owned(), &name);
     }
-    normalize_name(
-        format!("{scheme}://{}{path}", with_port(&normalize_host(scheme, &host, port), port)),
-        &name,
-    )
+    let address = with_default_port(&normalize_host(scheme, &host, port), port);
+    normalize_name(format!("{scheme}://{address}{path}"), &name)
 }
 
 const QUOTE_CHARACTERS: [char; 2] = ['"', '`'];
@@ -226,12 +249,14 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
         }
         NamingStyle::Object | NamingStyle::Path => {
             let parts = Vec::from_iter(name.split('/').filter(|part| !part.is_empty()));
-            let end = count_table_components(&parts);
-            partition = parts[end..].iter().flat_map(|part| ["/", part]).collect();
+            let (table_parts, partition_parts) = parts.split_at(count_table_components(&parts));
+            partition = partition_parts.iter().flat_map(|part| ["/", part]).collect();
             rows = subset::rows_under_path(&partition);
             // Object keys have no leading slash, and only a local file's path can be relative.
             let is_absolute = style == NamingStyle::Path && (scheme != "file" || name.starts_with('/'));
-            format!("{}{}", if is_absolute || parts.is_empty() { "/" } else { "" }, parts[..end].join("/"))
+            let is_root = parts.is_empty();
+            let leading_slash = if is_absolute || is_root { "/" } else { "" };
+            format!("{leading_slash}{}", table_parts.join("/"))
         }
         NamingStyle::Stream | NamingStyle::Other => name.replace(QUOTE_CHARACTERS, ""),
     };
@@ -252,14 +277,18 @@ pub fn copy_gauges_to_alternate_names(
     let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
     let namespaces: BTreeSet<&str> =
         gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
-    // `own` is the canonical namespace of some gauges.
-    for own in namespaces {
-        for (namespace, name) in wanted {
-            let canonical =
-                canonicalize_name(namespace.unwrap_or(own), name.unwrap_or_default(), RulesVersion::Three)
-                    .dataset;
-            if canonical.namespace == own {
-                spellings.entry((own, name.map(|_| canonical.name))).or_default().push((*namespace, *name));
+    for gauge_namespace in namespaces {
+        for &(namespace, name) in wanted {
+            // A name's canonical form depends on its namespace, so one without a namespace is tried in each.
+            let canonical = canonicalize_name(
+                namespace.unwrap_or(gauge_namespace),
+                name.unwrap_or_default(),
+                RulesVersion::Three,
+            )
+            .dataset;
+            if canonical.namespace == gauge_namespace {
+                let canonical_name = name.is_some().then_some(canonical.name);
+                spellings.entry((gauge_namespace, canonical_name)).or_default().push((namespace, name));
             }
         }
     }
@@ -267,6 +296,7 @@ pub fn copy_gauges_to_alternate_names(
     let mut copies = Vec::new();
     for gauge in gauges.iter() {
         let Some((own_namespace, own_name)) = namespace_and_name(gauge) else { continue };
+        // A policy selects this gauge either by its name, or by its namespace alone.
         let keys = [(own_namespace, Some(own_name.to_owned())), (own_namespace, None)];
         let selected = keys.iter().filter_map(|key| spellings.get(key)).flatten();
         let mut alternates: BTreeSet<_> = selected

@@ -56,7 +56,8 @@ pub(crate) fn analyze_with_options(
         }
     }
     runs.infer_from_related_runs();
-    runs.record_data_problems(None, &mut flaws);
+    let now = None; // A recording is complete, so no run can still report its end.
+    runs.record_data_problems(now, &mut flaws);
 
     let mut hazards = find_deadlocks(&runs, &pools);
     let mut datasets = 0;
@@ -64,7 +65,8 @@ pub(crate) fn analyze_with_options(
         datasets += 1;
         hazards.extend(races.iter().map(|race| race.to_hazard(dataset)));
     });
-    hazards.extend(locks::find_lock_hazards(&steps, &runs, UnixMillis::ZERO, &mut flaws));
+    let since = UnixMillis::ZERO;
+    hazards.extend(locks::find_lock_hazards(&steps, &runs, since, &mut flaws));
     hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
     // A program may report steps without any run event.

@@ -39,13 +39,18 @@ pub(crate) struct RunOrder<'a> {
 impl<'a> RunOrder<'a> {
     /// Builds the task graph from the runs' job dependencies and upstream Airflow tasks.
     pub(crate) fn new(runs: &'a Runs) -> Self {
+        // `before` maps each node to the nodes that must finish before it starts.
         let mut before: BTreeMap<OrderNode, Vec<OrderNode>> = BTreeMap::new();
         for (key, LineageRun { facts, .. }) in runs.iter() {
-            let after = facts.after.iter().map(|earlier| (earlier, key));
-            for (earlier, later) in after.chain(facts.before.iter().map(|later| (key, later))) {
-                before.entry(OrderNode::Run(*later)).or_default().push(OrderNode::Run(*earlier));
+            for upstream in &facts.after {
+                before.entry(OrderNode::Run(*key)).or_default().push(OrderNode::Run(*upstream));
             }
-            if let Some((workflow, task)) = facts.parent.zip(facts.task.as_ref()) {
+            for downstream in &facts.before {
+                before.entry(OrderNode::Run(*downstream)).or_default().push(OrderNode::Run(*key));
+            }
+            if let Some(workflow) = facts.parent
+                && let Some(task) = &facts.task
+            {
                 let upstream = || task.upstream.iter().map(|id| OrderNode::Task(workflow, *id)).collect();
                 before.entry(OrderNode::Task(workflow, task.id)).or_insert_with(upstream);
             }
@@ -101,7 +106,11 @@ impl<'a> RunOrder<'a> {
         let mut seen = BTreeSet::new();
         while let Some(node) = next.pop() {
             for before in self.before.get(&node).into_iter().flatten() {
-                self.edges_left.set(self.edges_left.get().checked_sub(1)?);
+                let edges_left = self.edges_left.get();
+                if edges_left == 0 {
+                    return None;
+                }
+                self.edges_left.set(edges_left - 1);
                 if earlier.contains(before) {
                     return Some(true);
                 }

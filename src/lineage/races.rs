@@ -132,7 +132,8 @@ pub(crate) fn visit_races(
         if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.uses_rules_3() && names::is_stream(dataset) {
                 // RACE-2: a stream can only be appended to. Rules 2 do not recognize streams.
-                visit(dataset, &[], false);
+                let is_incomplete = false;
+                visit(dataset, &[], is_incomplete);
                 continue;
             }
             let (races, is_incomplete) = find_races_among(accesses, &order, search);
@@ -156,10 +157,12 @@ fn find_races_among<'a>(
     const READERS: usize = 0;
     const APPENDERS: usize = 1;
     const OTHER_WRITERS: usize = 2;
+    // For each of these classes, the accesses that may still overlap the next one.
     let mut running: [Vec<&DatasetAccess<'_>>; 3] = Default::default();
-    let mut by_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
+    let mut last_writer_by_read_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
     let mut races = Vec::new();
     let mut is_incomplete = false;
+    // Whether a class has dropped an access that was still running.
     let mut has_overflowed = [false; 3];
     for access in accesses {
         let own_class = match access.write_kind() {
@@ -182,10 +185,10 @@ fn find_races_among<'a>(
         // RACE-6: a writer that started from the same version races even if it has already ended.
         if let Some(version) = access.read_version
             && creates_dataset_version(access)
+            && let Some(previous) = last_writer_by_read_version.insert(version, access)
+            && previous.to <= access.earliest_start()
         {
-            let ended =
-                by_version.insert(version, access).filter(|other| other.to <= access.earliest_start());
-            races.extend(ended.and_then(race).filter(is_unordered));
+            races.extend(race(previous).filter(is_unordered));
         }
         // Bound the work per access by dropping the oldest one.
         if running[own_class].len() == MAX_COMPARED_ACCESSES {
@@ -202,7 +205,8 @@ fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
     has_completed && access.write_kind().is_some() && access.written_version != access.read_version
 }
 
-/// Classifies the conflict between two accesses, if any (RACE-2 to RACE-5).
+/// Returns the hazard that two accesses cause if they overlap in time, or `None` if they cannot conflict (RACE-2
+/// to RACE-5). The confidence is `Observed` if the overlap is known to be harmful, and otherwise `Possible`.
 fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKind, Confidence)> {
     use WriteKind::{Append, Replace, Unknown};
     let a = one.table_effect();
@@ -210,13 +214,17 @@ fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKi
     let observed_if = |is_harmful| if is_harmful { Observed } else { Possible };
     match (&a.write, &b.write) {
         (None, None) => None,
+        // Swap the sides, so that the only writer comes first.
         (None, Some(_)) => classify_conflict(other, one),
-        (Some((how, rows)), None) => {
+        (Some((how, written_rows)), None) => {
+            if written_rows.is_disjoint(b.read.as_ref()?) {
+                return None;
+            }
             // RACE-5: a reader sees a half-written table only between steps, and not if it reads a fixed
             // version.
             let has_steps = (a.is_stepwise || matches!(how, Replace | Unknown)) && !a.is_atomic;
             let confidence = observed_if(has_steps && other.access.read_version.is_none());
-            (!rows.is_disjoint(b.read.as_ref()?)).then_some((HazardKind::ReadWhileWritten, confidence))
+            Some((HazardKind::ReadWhileWritten, confidence))
         }
         (Some((how_a, rows_a)), Some((how_b, rows_b))) => {
             // RACE-2: writers do not conflict if their rows differ, or if both hold a lock.
@@ -253,7 +261,8 @@ impl<'a> Race<'a> {
         if is_across_workflows && (one.is_refilled || other.is_refilled) {
             return None;
         }
-        // Only for a run of another workflow does an upstream task's access count as part of the change.
+        // An `opening` is an upstream task's read or delete that belongs to the same change. It counts only
+        // against a run of another workflow.
         let sides = [one, other].map(|access| RaceSide {
             access,
             opening: if is_across_workflows { access.opening.as_ref() } else { None },

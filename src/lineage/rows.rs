@@ -52,23 +52,25 @@ enum ConstantType {
 }
 
 /// Maps a constant to its type and an integer. Ordered values map to even integers, so that odd integers can
-/// represent exclusive bounds.
+/// represent exclusive bounds. Returns `None` for a constant that cannot be compared.
 fn encode_constant(constant: &str) -> Option<(ConstantType, i128)> {
     let constant = constant.trim();
     if let Ok(number) = constant.parse::<i64>() {
-        Some((ConstantType::Number, 2 * i128::from(number)))
-    } else if constant.parse::<f64>().is_ok() || constant.contains("{{") {
-        // A fraction has many spellings, and an unrendered template can have any value.
-        None
-    } else if let Ok(instant) = constant.parse::<Timestamp>() {
-        Some((ConstantType::Instant, 2 * instant.as_nanosecond()))
-    } else if let Ok(time) = constant.parse::<DateTime>() {
+        return Some((ConstantType::Number, 2 * i128::from(number)));
+    }
+    // A fraction has many spellings, and an unrendered template can have any value.
+    if constant.parse::<f64>().is_ok() || constant.contains("{{") {
+        return None;
+    }
+    if let Ok(instant) = constant.parse::<Timestamp>() {
+        return Some((ConstantType::Instant, 2 * instant.as_nanosecond()));
+    }
+    if let Ok(time) = constant.parse::<DateTime>() {
         let nanos =
             Offset::UTC.to_timestamp(time).map_or(Timestamp::MAX.as_nanosecond(), Timestamp::as_nanosecond);
-        Some((ConstantType::LocalTime, 2 * nanos))
-    } else {
-        Some((ConstantType::Text, NameHash::hash_case_insensitive(constant).0))
+        return Some((ConstantType::LocalTime, 2 * nanos));
     }
+    Some((ConstantType::Text, NameHash::hash_case_insensitive(constant).0))
 }
 
 /// The set of rows whose columns all fall within the given ranges. The default is all rows.
@@ -163,8 +165,9 @@ impl RowSet {
         Self::from_bound(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
-    /// Returns the rows on one side of a bound. `range` builds the range from the encoded constant and a gap,
-    /// which is 1 for an exclusive bound.
+    /// Returns the rows whose column `name` is on one side of a bound, or all rows if the bound cannot be
+    /// compared. `range` builds the inclusive range from the encoded constant and its distance to the first
+    /// included value, which is 0 or 1.
     fn from_bound(name: NameHash, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
         let (at, gap) = match bound {
             Bound::Included(constant) => (encode_constant(constant), 0),
@@ -183,7 +186,8 @@ impl RowSet {
     }
 
     /// Returns the rows that are in both sets. Constraints beyond [`MAX_COLUMNS`] are dropped, which only
-    /// widens the result. The marker of an unread comparison is always kept.
+    /// widens the result. An "unread" column marks a comparison that could not be evaluated. It is always kept,
+    /// and does not count towards that limit.
     pub(crate) fn intersection(mut self, other: Self) -> Self {
         for column in other.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
@@ -199,17 +203,18 @@ impl RowSet {
     /// Returns a set that covers both sets. It constrains only the columns that both constrain.
     pub(crate) fn union(mut self, mut other: Self) -> Self {
         if self.may_be_disjoint(&other) {
-            // A comparison that could not be evaluated still limits the union. The marker for it is kept
-            // below only if both sides have one, so add it where it is missing.
+            // An "unread" marker column records that a comparison could not be evaluated, so that the real rows
+            // may be fewer. The union needs it too, but keeps only the columns that both sides have.
             for rows in [&mut self, &mut other] {
                 if rows.unread_marker().is_none() {
-                    // Two runs that share this fully read side overlap, whatever the other side selects.
+                    // The new marker identifies this side's rows, so that two unions with this side overlap.
                     let hash = NameHash::hash_value(&rows.0);
                     rows.0.extend(Self::unread().with_condition(Some(hash)).0);
                 }
             }
         }
         self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_type(column)));
+        // This adds the other side's ranges to each remaining column.
         self.with_reinserted_rows(other)
     }
 

@@ -110,25 +110,29 @@ impl LineageRun {
 
     /// Returns the data quality problem that makes the run's timestamps unusable, if any.
     pub(crate) fn timestamp_problem(&self) -> Option<Flaw> {
-        let both = self.starts.zip(self.ends);
-        let ends_before_start = both.is_some_and(|((first_start, _), (_, last_end))| last_end < first_start);
-        let restarts_after_end = both
-            .is_some_and(|((_, last_start), (first_end, _))| last_start > first_end.plus(WORKFLOW_END_GRACE));
-        if self.exclusion == ExclusionReason::Rejected {
-            // A placeholder replaces one of the run's events.
-            Some(Flaw::BadEvent)
-        } else if self.exclusion == ExclusionReason::Unconfirmed {
+        match self.exclusion {
+            // One of the run's events was rejected.
+            ExclusionReason::Rejected => return Some(Flaw::BadEvent),
             // The run's end may have been among missed events.
-            Some(Flaw::NoEnd)
-        } else if self.has_two_jobs {
-            Some(Flaw::ReusedRunId)
-        } else if ends_before_start {
-            Some(Flaw::EndBeforeStart)
-        } else if restarts_after_end {
-            Some(Flaw::ReusedRunId)
-        } else {
-            (self.exclusion != ExclusionReason::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
+            ExclusionReason::Unconfirmed => return Some(Flaw::NoEnd),
+            ExclusionReason::None | ExclusionReason::Late | ExclusionReason::ClockOff => {}
         }
+        if self.has_two_jobs {
+            return Some(Flaw::ReusedRunId);
+        }
+        if let Some((first_start, last_start)) = self.starts
+            && let Some((first_end, last_end)) = self.ends
+        {
+            if last_end < first_start {
+                return Some(Flaw::EndBeforeStart);
+            }
+            let restarts_after_end = last_start > first_end.plus(WORKFLOW_END_GRACE);
+            if restarts_after_end {
+                return Some(Flaw::ReusedRunId);
+            }
+        }
+        let has_wrong_time = self.exclusion != ExclusionReason::None || self.is_outside_workflow;
+        has_wrong_time.then_some(Flaw::ClockOff)
     }
 
     fn attempt(&self) -> Option<u64> {
@@ -265,17 +269,24 @@ impl Runs {
     pub(crate) fn infer_from_related_runs(&mut self) {
         // Rules 2 know neither statements as child runs nor jobs that outlive their parents.
         if self.uses_rules_3() {
-            let lost = self.all().filter(|run| run.exclusion != ExclusionReason::None);
-            // If one of a run's statements is lost, the run's effect is unknown.
-            let owners = lost
-                .filter_map(|run| Some((statements::statement_parent(self, run)?.name.key, run.exclusion)));
-            for (owner, exclusion) in Vec::from_iter(owners) {
-                self.0.entry(owner).and_modify(|owner| owner.exclude(exclusion));
-            }
+            self.exclude_parents_of_lost_statements();
             // The first pass finds the retried tasks, and the second one the jobs that they leave behind.
             self.infer_missing_ends();
         }
         self.infer_missing_ends();
+    }
+
+    /// Excludes each run that has an excluded SQL statement as a child run, because its effect is then unknown.
+    fn exclude_parents_of_lost_statements(&mut self) {
+        let mut parents = Vec::new();
+        for run in self.all().filter(|run| run.exclusion != ExclusionReason::None) {
+            if let Some(parent) = statements::statement_parent(self, run) {
+                parents.push((parent.name.key, run.exclusion));
+            }
+        }
+        for (parent, reason) in parents {
+            self.0.entry(parent).and_modify(|parent| parent.exclude(reason));
+        }
     }
 
     /// Sets each run's presumed end, and flags the runs whose times contradict those of their workflow.
@@ -314,13 +325,16 @@ impl Runs {
             return Some(Inference { presumed_end: None, is_outside_workflow });
         }
 
-        // The run is presumed to have ended at the earliest of these three times.
+        // The run reported no end. It is presumed to have ended when it was retried, when an enclosing run
+        // ended, or at an end that was inferred earlier, whichever comes first.
+        let after_last_event = last.plus(Millis::new(1));
         let next_start =
-            attempts.get(&task_instance).and_then(|starts| starts.range(last.plus(Millis::new(1))..).next());
+            attempts.get(&task_instance).and_then(|starts| starts.range(after_last_event..).next());
         // Another run with the same attempt number is not a retry.
         let by_retry = next_start
             .filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt())
             .map(|(at, _)| (*at, RunEnding::Retried));
+        // An abandoned job may still be running, whereas an orphaned task has ended with its workflow.
         let by_ancestor = if may_outlive {
             let ended = workflow_end.into_iter().chain(self.first_ancestor_failure(run)).min();
             ended.map(|at| (at.max(last), RunEnding::Abandoned))

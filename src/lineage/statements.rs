@@ -75,9 +75,11 @@ pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>
     accesses.retain(|inner| {
         let Some(application) = inner.run.facts.parent else { return true };
         let Some(commands) = wrappers.get(&application) else { return true };
-        let last_started = commands[..commands.partition_point(|(from, ..)| *from <= inner.from)].last();
-        let is_within = last_started
-            .is_some_and(|(_, to, run)| inner.to <= *to && run.facts.script == inner.run.facts.script);
-        !is_within || is_wrapper(inner.run)
+        // Only the command that started last before this access can enclose it.
+        let started_count = commands.partition_point(|(from, ..)| *from <= inner.from);
+        let Some((_, command_end, command)) = commands[..started_count].last() else { return true };
+        let is_enclosed = inner.to <= *command_end && command.facts.script == inner.run.facts.script;
+        // A command encloses itself, but must be kept.
+        !is_enclosed || is_wrapper(inner.run)
     });
 }

@@ -54,7 +54,8 @@ pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
     })
 }
 
-/// Returns the rows of a `compare` condition between a field and a literal, in either order.
+/// Returns the rows of a `compare` condition between a field and a literal, in either order. Returns `None` if
+/// the condition has another form or an unknown comparison.
 fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<RowSet> {
     let pair =
         |field: Json<'_>, literal: Json<'_>| field.field("field").text().zip(literal.field("value").text());
@@ -71,11 +72,8 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
         _ => return None,
     };
     // `x > 5` and `5 < x` both select the rows above the bound.
-    Some(if is_greater == is_mirrored {
-        RowSet::rows_below(column, bound)
-    } else {
-        RowSet::rows_above(column, bound)
-    })
+    let selects_above = if is_mirrored { !is_greater } else { is_greater };
+    Some(if selects_above { RowSet::rows_above(column, bound) } else { RowSet::rows_below(column, bound) })
 }
 
 /// Returns the rows at a location, or `None` if it is outside the data set's directory and so cannot be

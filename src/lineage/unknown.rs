@@ -24,15 +24,15 @@ pub(crate) struct UncertaintyCheck<'a> {
 impl<'a> UncertaintyCheck<'a> {
     /// Returns the data sets on which a hazard may have been missed, possibly with duplicates.
     pub(crate) fn uncertain_datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
-        // A run without data sets may be a statement that works on its parent's.
-        let owner = |run: &'a LineageRun| {
-            if run.facts.mentions.is_empty() { self.runs.parent(run).unwrap_or(run) } else { run }
-        };
-        let doubtful = self.runs.all().filter(|run| self.may_have_missed_race(run)).map(owner);
-        let doubtful: BTreeMap<NameHash, &LineageRun> = doubtful.map(|run| (run.name.key, run)).collect();
-        let named =
-            doubtful.into_values().flat_map(|run| &run.facts.mentions).map(|mention| &mention.dataset);
-        named.chain(self.datasets_shared_with_excluded_runs()).cloned()
+        let mut affected_runs: BTreeMap<NameHash, &LineageRun> = BTreeMap::new();
+        for run in self.runs.all().filter(|run| self.may_have_missed_race(run)) {
+            // A run without data sets may be a SQL statement that works on those of its parent.
+            let affected =
+                if run.facts.mentions.is_empty() { self.runs.parent(run).unwrap_or(run) } else { run };
+            affected_runs.insert(affected.name.key, affected);
+        }
+        let mentions = affected_runs.into_values().flat_map(|run| &run.facts.mentions);
+        mentions.map(|mention| &mention.dataset).chain(self.datasets_shared_with_excluded_runs()).cloned()
     }
 
     /// Returns whether a run that reports only a SQL statement was excluded from hazard detection or arrived
@@ -74,13 +74,14 @@ impl<'a> UncertaintyCheck<'a> {
         }
         let groups = self.runs.representative_names();
         let representative = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
-        // The latest end of the excluded runs, by data set and by whether they write it.
-        let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
+        // For each data set, the latest end of an excluded run that writes it, and of one that reads it.
+        let mut writer_ends: BTreeMap<&Dataset, UnixMillis> = BTreeMap::new();
+        let mut reader_ends: BTreeMap<&Dataset, UnixMillis> = BTreeMap::new();
         for run in excluded {
             let end = if run.has_reported_end() { run.last_event_at } else { OPEN_ACCESS_END_TIME };
             for mention in &run.facts.mentions {
-                let latest =
-                    ends.entry((representative(&mention.dataset), mention.write.is_some())).or_insert(end);
+                let ends = if mention.write.is_some() { &mut writer_ends } else { &mut reader_ends };
+                let latest = ends.entry(representative(&mention.dataset)).or_insert(end);
                 *latest = end.max(*latest);
             }
         }
@@ -90,11 +91,12 @@ impl<'a> UncertaintyCheck<'a> {
         for run in self.runs.valid_runs().filter(is_current) {
             for mention in &run.facts.mentions {
                 let dataset = representative(&mention.dataset);
-                let overlaps =
-                    |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start_time() <= Some(*end));
-                let overlaps_writer = overlaps(true);
+                // A run whose start is unknown may have started at any time.
+                let may_start_by = |end: &UnixMillis| run.start_time().is_none_or(|start| start <= *end);
+                let overlaps_writer = writer_ends.get(dataset).is_some_and(may_start_by);
+                let overlaps_reader = reader_ends.get(dataset).is_some_and(may_start_by);
                 // Two readers do not race, so an excluded reader matters only to a writer.
-                if overlaps_writer || (mention.write.is_some() && overlaps(false)) {
+                if overlaps_writer || (mention.write.is_some() && overlaps_reader) {
                     shared.push(dataset);
                 }
             }

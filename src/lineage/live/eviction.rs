@@ -37,7 +37,7 @@ impl Tracker {
             let parent = statements::statement_parent(&self.runs, run);
             (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
         });
-        let is_needed = self.runs_to_retain(needed_from);
+        let retained_runs = self.runs_to_retain(needed_from);
         let mut open_budget = RetentionBudget::default();
         let mut ended_budget = RetentionBudget::default();
         let mut kept = 0;
@@ -46,20 +46,23 @@ impl Tracker {
         for (at, key) in activity_times.collect::<BTreeSet<_>>().into_iter().rev() {
             let run = self.runs.get(&key).expect("each key is removed at most once");
             let is_recent = now.since(at) < MAX_IDLE_TIME;
-            if !run.is_open(now) {
-                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended_budget.admit(run) {
+            if run.is_open(now) {
+                if is_recent && open_budget.admit(run) {
+                    kept += 1;
                     continue;
                 }
-                self.forgotten_until = self.forgotten_until.max(at);
-            } else if is_recent && open_budget.admit(run) {
-                kept += 1;
-                continue;
-            } else {
                 dropped += 1;
                 if self.runs.uses_rules_3() {
                     // Races with a run that is dropped while open can no longer be detected.
                     window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
+            } else {
+                let may_affect_races = at >= needed_from || retained_runs.contains(&key);
+                if is_recent && may_affect_races && ended_budget.admit(run) {
+                    continue;
+                }
+                // A run that starts before this time may have overlapped one that is no longer known.
+                self.forgotten_until = self.forgotten_until.max(at);
             }
             self.runs.remove(&key);
         }

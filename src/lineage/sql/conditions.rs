@@ -40,12 +40,17 @@ pub(super) fn matching_rows(
 ) -> Option<(Vec<NameHash>, RowSet)> {
     let TableFactor::Table { name, alias, .. } = table else { return None };
     let name = hash_table_name(name);
-    let qualifier = alias
-        .as_ref()
-        .map(|alias| NameHash::hash_case_insensitive(&alias.name.value))
-        .or(name.last().copied());
+    // Columns are qualified by the table's alias, or else by the last part of its name.
+    let qualifier = match alias {
+        Some(alias) => Some(NameHash::hash_case_insensitive(&alias.name.value)),
+        None => name.last().copied(),
+    };
     let columns = ColumnResolver { qualifier, has_others };
-    Some((name, condition.map(|condition| columns.rows_matching(condition, MAX_DEPTH)).unwrap_or_default()))
+    let rows = match condition {
+        Some(condition) => columns.rows_matching(condition, MAX_DEPTH),
+        None => RowSet::default(), // All rows.
+    };
+    Some((name, rows))
 }
 
 /// Returns the first table of a plain `SELECT`, and the rows that the query reads from it.
@@ -139,21 +144,23 @@ impl ColumnResolver {
     /// Returns the rows that match `column OP constant` or its mirror image, `constant OP column`. Any other
     /// comparison matches all rows.
     fn constant_comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
-        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
-        let plain = self.resolve_column(left).zip(constant_text(right));
-        let is_mirrored = plain.is_none();
-        let Some((name, value)) = plain.or_else(|| self.resolve_column(right).zip(constant_text(left)))
-        else {
-            return RowSet::default();
-        };
-        match (operator, is_mirrored) {
-            (Eq, _) => RowSet::rows_equal_to(name, &value),
-            (Gt, false) | (Lt, true) => RowSet::rows_above(name, Excluded(&value)),
-            (GtEq, false) | (LtEq, true) => RowSet::rows_above(name, Included(&value)),
-            (Lt, false) | (Gt, true) => RowSet::rows_below(name, Excluded(&value)),
-            (LtEq, false) | (GtEq, true) => RowSet::rows_below(name, Included(&value)),
-            _ => RowSet::default(),
+        use BinaryOperator::{Gt, GtEq, Lt, LtEq};
+        if let Some(name) = self.resolve_column(left)
+            && let Some(value) = constant_text(right)
+        {
+            return rows_compared_to(name, operator, &value);
         }
+        let Some(name) = self.resolve_column(right) else { return RowSet::default() };
+        let Some(value) = constant_text(left) else { return RowSet::default() };
+        // `5 < x` means `x > 5`.
+        let mirrored = match operator {
+            Lt => &Gt,
+            LtEq => &GtEq,
+            Gt => &Lt,
+            GtEq => &LtEq,
+            other => other,
+        };
+        rows_compared_to(name, mirrored, &value)
     }
 
     /// Returns the name of the column that an expression refers to, if it certainly belongs to this table.
@@ -167,6 +174,18 @@ impl ColumnResolver {
             }
             _ => None,
         }
+    }
+}
+
+/// Returns the rows that match `column OP value`, or all rows if the operator is not supported.
+fn rows_compared_to(column: NameHash, operator: &BinaryOperator, value: &str) -> RowSet {
+    match operator {
+        BinaryOperator::Eq => RowSet::rows_equal_to(column, value),
+        BinaryOperator::Gt => RowSet::rows_above(column, Excluded(value)),
+        BinaryOperator::GtEq => RowSet::rows_above(column, Included(value)),
+        BinaryOperator::Lt => RowSet::rows_below(column, Excluded(value)),
+        BinaryOperator::LtEq => RowSet::rows_below(column, Included(value)),
+        _ => RowSet::default(),
     }
 }
 

@@ -139,13 +139,16 @@ impl SqlEffects {
         datasets: &BTreeSet<Vec<NameHash>>,
     ) -> Option<Self> {
         let tokens = tokens::normalize_tokens(Tokenizer::new(dialect, sql).tokenize().ok()?);
+        // A table name is ambiguous if several of the run's data sets end with it.
         let mut table_names = BTreeSet::new();
-        let repeated_names = datasets
-            .iter()
-            .filter_map(|name| name.last().copied())
-            .filter(|table| !table_names.insert(*table));
-        let mut analyzer =
-            StatementAnalyzer { ambiguous_names: repeated_names.collect(), ..StatementAnalyzer::default() };
+        let mut ambiguous_names = BTreeSet::new();
+        for table in datasets.iter().filter_map(|name| name.last().copied()) {
+            let is_new = table_names.insert(table);
+            if !is_new {
+                ambiguous_names.insert(table);
+            }
+        }
+        let mut analyzer = StatementAnalyzer { ambiguous_names, ..StatementAnalyzer::default() };
         for statement in tokens.split(|token| *token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
         {
             analyzer.analyze_statement(statement, dialect)?;
@@ -174,7 +177,13 @@ impl SqlEffects {
                     });
                     continue;
                 };
-                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::union);
+                // `table.read` collects the rows that any script has read so far.
+                if let Some(rows) = effect.read.clone() {
+                    table.read = Some(match table.read.take() {
+                        Some(earlier) => earlier.union(rows),
+                        None => rows,
+                    });
+                }
                 if let Some((how, rows)) = effect.write.clone() {
                     // The effect lists only the reads that precede the last write.
                     table.effect.read.clone_from(&table.read);
@@ -260,6 +269,7 @@ impl StatementAnalyzer {
         }
 
         self.condition = tokens::hash_condition(tokens);
+        // A serializable transaction or an advisory lock protects the accesses that follow, like a table lock.
         self.is_serial |= tokens.iter().any(|token| {
             matches!(token, Token::Word(word)
                 if word.keyword == K::SERIALIZABLE || word.value.eq_ignore_ascii_case("pg_advisory_xact_lock"))
@@ -272,11 +282,14 @@ impl StatementAnalyzer {
             Statement::CreateTable(create) => create.query.as_ref(),
             _ => None,
         };
-        // The condition narrows only one reference to its table. Any other reference reads all rows.
+        // The query's condition narrows only the first reference to its table. Any other reads all rows.
         let mut narrowed = query.and_then(|query| queried_table_and_rows(query));
         for name in tokens::from_clause_names(tokens) {
-            let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
-            self.record_table_read(name, rows.unwrap_or_default(), is_for_update)?;
+            let rows = match narrowed.take_if(|(queried_table, _)| *queried_table == name) {
+                Some((_, matching_rows)) => matching_rows,
+                None => RowSet::default(),
+            };
+            self.record_table_read(name, rows, is_for_update)?;
         }
         self.record_writes(&statement)
     }

@@ -70,11 +70,13 @@ pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
         // `DELETE FROM` names a table that is written, and `IS DISTINCT FROM` is a comparison.
         let introduces_table =
             [K::FROM, K::JOIN, K::USING].contains(&word) && !follows(K::DELETE) && !follows(K::DISTINCT);
+        let continues_list = is_in_from && (*token == Token::Comma || word == K::ONLY);
         if *token == Token::LParen {
-            outer.push(std::mem::take(&mut is_in_from));
+            outer.push(is_in_from);
+            is_in_from = false;
         } else if *token == Token::RParen {
             is_in_from = outer.pop().unwrap_or(false);
-        } else if introduces_table || (is_in_from && (*token == Token::Comma || word == K::ONLY)) {
+        } else if introduces_table || continues_list {
             is_in_from = true;
             names.push(parse_leading_name(&statement[index + 1..]));
         } else if [K::WHERE, K::GROUP, K::ORDER, K::SELECT, K::SET, K::RETURNING].contains(&word) {
@@ -88,34 +90,42 @@ pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
 /// Hashes a statement's `WHERE` clause, or all of it if it has none or is a `MERGE`. Returns `None` if that text
 /// has parameters, whose values may differ between runs.
 pub(super) fn hash_condition(statement: &[Token]) -> Option<NameHash> {
-    use Keyword as K;
-    let is_merge = keyword(statement.first()?) == K::MERGE;
-    let mut clause = 0..statement.len();
-    let mut depth = 0_i32;
-    for (index, token) in statement.iter().enumerate() {
-        depth += depth_change(token);
-        // Keywords in subqueries, or anywhere in a `MERGE`, do not delimit the clause.
-        let word = if depth == 0 && !is_merge { keyword(token) } else { K::NoKeyword };
-        // The clause starts at 0 until its `WHERE` is found.
-        if clause.start == 0 && word == K::WHERE {
-            clause.start = index;
-        } else if clause.start > 0 && [K::GROUP, K::ORDER, K::RETURNING].contains(&word) {
-            clause.end = index;
-            break;
-        }
-    }
-    let condition = &statement[clause];
+    let is_merge = keyword(statement.first()?) == Keyword::MERGE;
+    let condition = if is_merge { statement } else { find_where_clause(statement).unwrap_or(statement) };
     let text = Vec::from_iter(condition.iter().map(ToString::to_string)).join(" ");
     let has_parameters = text.contains("{{")
         || condition.iter().any(|token| matches!(token, Token::Placeholder(_) | Token::Colon));
     (!has_parameters).then(|| NameHash::hash_case_insensitive(&text))
 }
 
+/// Returns a statement's own `WHERE` clause, with that keyword. Keywords within parentheses are ignored.
+fn find_where_clause(statement: &[Token]) -> Option<&[Token]> {
+    let mut start = None;
+    let mut depth = 0_i32;
+    for (index, token) in statement.iter().enumerate() {
+        depth += depth_change(token);
+        // The first token is the statement's verb, and never starts a clause.
+        if depth != 0 || index == 0 {
+            continue;
+        }
+        match (start, keyword(token)) {
+            (None, Keyword::WHERE) => start = Some(index),
+            (Some(start), Keyword::GROUP | Keyword::ORDER | Keyword::RETURNING) => {
+                return Some(&statement[start..index]);
+            }
+            _ => {}
+        }
+    }
+    Some(&statement[start?..])
+}
+
 /// Returns the hashed parts of the dotted name at the start of `tokens`, or nothing if there is none.
 fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
+    /// The parts are the server, the database, the schema and the table.
+    const MAX_NAME_PARTS: usize = 4;
     let mut name = Vec::new();
-    // Server, database, schema and table.
-    for pair in tokens.chunks(2).take(4) {
+    // Each pair is one part of the name and the period after it.
+    for pair in tokens.chunks(2).take(MAX_NAME_PARTS) {
         let Token::Word(word) = &pair[0] else { break };
         name.extend(hash_name_parts(&word.value));
         if pair.get(1) != Some(&Token::Period) {
@@ -172,22 +182,27 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
 /// before the previous join's condition.
 fn are_joins_within_limits(tokens: &[Token]) -> bool {
     use Keyword as K;
-    // Each open join has its parenthesis depth, and whether it needs no condition.
-    let mut open: Vec<(i32, bool)> = Vec::new();
+    /// A join whose condition has not appeared yet.
+    struct OpenJoin {
+        parenthesis_depth: i32,
+        is_cross: bool,
+    }
+    let mut open: Vec<OpenJoin> = Vec::new();
     let mut depth = 0;
     let mut joins = 0;
     for (before, token) in tokens.iter().zip(tokens.iter().skip(1)) {
         depth += depth_change(token);
-        open.retain(|(own, _)| *own <= depth);
+        // A closing parenthesis ends the joins within it.
+        open.retain(|join| join.parenthesis_depth <= depth);
         // In these positions, `ON` or `USING` is an identifier, not the start of a condition.
         let is_name = *before == Token::Period || [K::JOIN, K::AS].contains(&keyword(before));
         if [K::JOIN, K::STRAIGHT_JOIN, K::APPLY].contains(&keyword(token)) {
             // A `CROSS JOIN` has no condition, so the next join closes it.
-            open.pop_if(|last| *last == (depth, true));
-            open.push((depth, keyword(before) == K::CROSS));
+            open.pop_if(|join| join.parenthesis_depth == depth && join.is_cross);
+            open.push(OpenJoin { parenthesis_depth: depth, is_cross: keyword(before) == K::CROSS });
             joins += 1;
         } else if [K::ON, K::USING].contains(&keyword(token)) && !is_name {
-            open.pop_if(|(own, _)| *own == depth);
+            open.pop_if(|join| join.parenthesis_depth == depth);
         }
         if open.len() > MAX_NESTED_JOINS || joins > MAX_JOINS {
             return false;
