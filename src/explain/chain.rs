@@ -83,7 +83,8 @@ struct ChainWalk<'a> {
     steps: Vec<Step>,
 }
 
-/// Explains the policy at `index` of the policies in force.
+/// Explains why the policy at `index` is not acting. It checks the chain of preconditions ("links") from
+/// telemetry to an applied plan, and returns the satisfied links followed by the first obstacle.
 pub(crate) fn explain(
     cycle: &Cycle,
     evaluation: Option<&Evaluation>,
@@ -208,7 +209,8 @@ impl<'a> ChainWalk<'a> {
         self.steps.push(Step { link, state: StepState::Ok, detail: detail.into() });
     }
 
-    /// Walks the chain, and returns the first link that is not satisfied.
+    /// Checks the policy's preconditions ("links") and returns the first that is not satisfied. A plan in
+    /// flight takes precedence, then the inputs, then the planner's decision.
     fn first_obstacle(&mut self) -> Box<Obstacle> {
         // Gaps keep restarting the detector, so the other links would only ever show a pending symptom.
         if self.local.inputs.is_some_and(|inputs| inputs.has_repeated_gaps(&self.policy.name)) {
@@ -221,7 +223,10 @@ impl<'a> ChainWalk<'a> {
             None => own_inputs,
         };
         // A plan in flight matters even if its symptom has ended.
-        let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
+        let walked = match (self.check_plan_in_flight(), inputs) {
+            (Err(obstacle), _) | (Ok(()), Err(obstacle)) => Err(obstacle),
+            (Ok(()), Ok(())) => self.check_decision(),
+        };
         // An agent usually drops a plan because its symptom has ended, so this is added whatever the
         // obstacle.
         if let Some(action) = &self.policy.action {
@@ -254,7 +259,8 @@ impl<'a> ChainWalk<'a> {
         obstacle
     }
 
-    /// Checks the links between a finding and a plan. Returns `Ok` if the last cycle's reason no longer holds.
+    /// Checks the preconditions between a finding and a plan, in order, and records those that are satisfied.
+    /// Returns the first obstacle as the error, or `Ok` if the last cycle's reason no longer holds.
     fn check_decision(&mut self) -> Check {
         let Some(action) = &self.policy.action else {
             let detail = if self.would_page() {
@@ -289,7 +295,8 @@ impl<'a> ChainWalk<'a> {
         if let Some(veto) = self.evaluation.veto(self.index) {
             return Err(vetoes::obstacle(veto));
         }
-        // A halt does not end by itself, so it comes before any cooldown. It allows rollbacks.
+        // A template's halt does not end by itself, so it is reported before any cooldown. It still allows
+        // rollbacks, so it only explains a decision to hold back.
         if matches!(decision, PolicyDecision::Held { .. })
             && let Some(halt) = self.halt(action)
         {
@@ -300,6 +307,7 @@ impl<'a> ChainWalk<'a> {
         let is_deliberate = self.pending_approval().is_some()
             || matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
         if !is_deliberate && let Some(dead_end) = self.dead_end(action) {
+            // A freeze may apply although the planner gave another reason.
             return Err(self.deliberate_hold(action).unwrap_or(dead_end));
         }
         self.check_planner_decision(action)
@@ -310,7 +318,8 @@ impl<'a> ChainWalk<'a> {
         self.evaluation.finding(index).is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven)
     }
 
-    /// Explains the planner's last decision. Returns `Ok` if that decision is out of date.
+    /// Returns, as the error, why the planner held back in its last decision, or how far its plan has come.
+    /// Returns `Ok` if that decision is out of date.
     fn check_planner_decision(&mut self, action: &PolicyAction) -> Check {
         let (decision, decided_in) = self.evaluation.decision(self.index);
         match decision {
@@ -337,7 +346,9 @@ impl<'a> ChainWalk<'a> {
             }
             PolicyDecision::Fired { from, to, .. } => {
                 // A plan was derived, so every limit was satisfied.
-                self.pass_limits(holds::LIMIT_CHECKS.len(), Link::Certificate);
+                for (link, detail) in holds::LIMIT_CHECKS {
+                    self.pass(link, detail);
+                }
                 self.check_new_plan(decided_in, *from, *to)
             }
             PolicyDecision::TookBack { from, to, .. } => self.check_new_plan(decided_in, *from, *to),

@@ -19,7 +19,7 @@ const NO_SYMPTOM: PolicyDecision = PolicyDecision::Quiet { why: QuietReason::NoS
 pub(crate) struct Evaluation {
     pub(crate) window: MergedWindow,
     /// The position of each policy's additional readings.
-    extra_readings: Vec<Range<usize>>,
+    extra_reading_positions: Vec<Range<usize>>,
     /// The decisions other than "no symptom", each with the cycle that made it.
     decisions: BTreeMap<usize, (PolicyDecision, CycleNumber)>,
     findings: BTreeMap<usize, Finding>,
@@ -32,8 +32,8 @@ pub(crate) struct Evaluation {
 }
 
 impl Evaluation {
-    /// Collects the results of the cycle that `window` started. `genesis` was in force then, and `before` is the
-    /// previous evaluation of its policies.
+    /// Collects the results of the control cycle that `window` started, keyed by policy index. `genesis` was
+    /// in force then, and `before` is the previous cycle's evaluation.
     pub(crate) fn new(
         window: &MergedWindow,
         result: &CycleResult,
@@ -41,6 +41,7 @@ impl Evaluation {
         genesis: &Genesis,
         mut before: Option<Self>,
     ) -> Self {
+        // "No symptom" is the default, and is not stored.
         let decisions =
             result.report.policies.iter().enumerate().filter(|(_, line)| line.decision != NO_SYMPTOM);
         let findings = result
@@ -58,11 +59,14 @@ impl Evaluation {
         // The answered policies matter only to explain a hold, so they are not computed otherwise.
         let has_holds =
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
-        let worst_series = before.as_mut().map(|before| std::mem::take(&mut before.worst_series));
+        let earlier_worst_series = match &mut before {
+            Some(before) => std::mem::take(&mut before.worst_series),
+            None => WorstSeries::default(),
+        };
         let mut this = Self {
-            worst_series: worst_series.unwrap_or_default().after(window, genesis),
+            worst_series: earlier_worst_series.after(window, genesis),
             window: window.without_series(),
-            extra_readings: extra_reading_ranges(genesis),
+            extra_reading_positions: extra_reading_ranges(genesis),
             decisions: decisions
                 .map(|(index, line)| (index, (line.decision.clone(), result.cycle)))
                 .collect(),
@@ -103,35 +107,28 @@ impl Evaluation {
         Self { decisions: BTreeMap::new(), ..self }
     }
 
-    /// Returns this evaluation for the policies of `after`, which differ only in the members of patterns.
-    /// `old_indexes` has the previous index of each. A new instance has no reading yet.
+    /// Re-indexes this evaluation for the policies of `after`, which only adds or removes members of
+    /// patterns. `old_indexes[i]` is the previous index of policy `i`, or `None` for a new one, whose
+    /// readings are unknown.
     pub(crate) fn for_other_members(mut self, after: &Genesis, old_indexes: &[Option<usize>]) -> Self {
-        fn moved<T>(mut by_index: BTreeMap<usize, T>, old_indexes: &[Option<usize>]) -> BTreeMap<usize, T> {
-            old_indexes
-                .iter()
-                .enumerate()
-                .filter_map(|(index, &old_index)| {
-                    let value = by_index.remove(&old_index?)?;
-                    Some((index, value))
-                })
-                .collect()
-        }
-        let extra_readings = extra_reading_ranges(after);
+        // The readings start with the main one of each policy, at the policy's index. The additional readings
+        // of all policies follow.
+        let extra_reading_positions = extra_reading_ranges(after);
         let mut readings = vec![IndicatorReading::Unknown; after.indicators().count()];
-        for (index, old) in old_indexes.iter().enumerate() {
-            let Some(old) = *old else { continue };
-            let positions = std::iter::once(index).chain(extra_readings[index].clone());
-            for (position, reading) in positions.zip(self.readings(old)) {
+        for (new_index, old_index) in old_indexes.iter().enumerate() {
+            let Some(old_index) = *old_index else { continue };
+            let new_positions = std::iter::once(new_index).chain(extra_reading_positions[new_index].clone());
+            for (position, reading) in new_positions.zip(self.readings(old_index)) {
                 readings[position] = reading;
             }
         }
         self.window.readings = readings;
         Self {
-            extra_readings,
-            decisions: moved(self.decisions, old_indexes),
-            findings: moved(self.findings, old_indexes),
-            vetoes: moved(self.vetoes, old_indexes),
-            unready: moved(self.unready, old_indexes),
+            extra_reading_positions,
+            decisions: reindex(self.decisions, old_indexes),
+            findings: reindex(self.findings, old_indexes),
+            vetoes: reindex(self.vetoes, old_indexes),
+            unready: reindex(self.unready, old_indexes),
             ..self
         }
     }
@@ -161,7 +158,7 @@ impl Evaluation {
 
     /// Returns the positions of a policy's indicators among those of all policies, with the main one first.
     pub(crate) fn indicator_indexes(&self, policy: usize) -> impl Iterator<Item = usize> + use<> {
-        std::iter::once(policy).chain(self.extra_readings.get(policy).cloned().unwrap_or_default())
+        std::iter::once(policy).chain(self.extra_reading_positions.get(policy).cloned().unwrap_or_default())
     }
 
     /// Returns a policy's readings, with that of its main indicator first.
@@ -169,6 +166,19 @@ impl Evaluation {
         let reading = |index| self.window.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown);
         self.indicator_indexes(policy).map(reading)
     }
+}
+
+/// Moves each value from its policy's old index to the new one, and drops those of removed policies.
+fn reindex<T>(mut by_old_index: BTreeMap<usize, T>, old_indexes: &[Option<usize>]) -> BTreeMap<usize, T> {
+    let mut by_new_index = BTreeMap::new();
+    for (new_index, old_index) in old_indexes.iter().enumerate() {
+        if let Some(old_index) = old_index
+            && let Some(value) = by_old_index.remove(old_index)
+        {
+            by_new_index.insert(new_index, value);
+        }
+    }
+    by_new_index
 }
 
 /// Returns the positions of each policy's additional readings, which follow the main readings of all

@@ -20,13 +20,14 @@ pub(crate) const LIMIT_CHECKS: [(Link, &str); 3] = [
 
 pub(crate) const EXTEND_OFFSETS: &str = "run `quorate policy zones FILE`, then `quorate policy apply FILE`";
 
-/// Returns how many of [`LIMIT_CHECKS`] the planner has certainly passed when it gives this reason.
+/// Returns how many of the planner's three limit checks have certainly passed when it holds back for the
+/// reason `why`. It checks the cooldowns, then the hourly budgets, then the blast radius, and only then the
+/// change itself.
 pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
-    // A budget is checked after the cooldowns, the blast radius after both, and the change itself last.
     if matches!(why, Hold::PlansPerHour { .. } | Hold::PolicyPlansPerHour { .. }) {
-        1
+        1 // Only the cooldowns have passed.
     } else if matches!(why, Hold::TooManyChanging { .. } | Hold::PauseCap { .. }) {
-        2
+        2 // The cooldowns and the budgets have passed.
     } else if matches!(
         why,
         Hold::Noop
@@ -39,13 +40,19 @@ pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
             | Hold::SlotsPerHour { .. }
             | Hold::TargetTaken { .. }
     ) {
-        3
+        LIMIT_CHECKS.len()
     } else {
         0
     }
 }
 
-/// Returns what this reason means for a symptom that still asks for a change.
+/// Classifies the planner's reason for not acting on a symptom:
+///
+/// - `Unchanged`: the data is too uncertain for a new verdict.
+/// - `Held`: people have chosen this, so it does not page.
+/// - `InProgress`: the loop is responding, or the hold soon ends by itself.
+/// - `Exhausted`: the loop can do no more until a limit resets.
+/// - `Unanswered`: a person must step in.
 pub(crate) const fn verdict(why: &Hold) -> Verdict {
     match why {
         Hold::Disputed | Hold::Unconfirmed => Verdict::Unchanged,

@@ -148,8 +148,8 @@ impl DecisionRecorder {
         self.evaluation.as_ref().is_some_and(|evaluation| !chain::would_respond(cycle, evaluation, index))
     }
 
-    /// Iterates over the models whose counter of arrivals or completions has stopped, with their jobs in the
-    /// newest window.
+    /// Iterates over the autoscaling policies whose counter of arrivals or completions has stopped. Each item
+    /// has the policy's name and its job counts in the newest window.
     pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {
         let policies = self.genesis.policies.iter().enumerate();
         let models = policies
@@ -206,7 +206,9 @@ impl DecisionRecorder {
             .collect()
     }
 
-    /// Records a block that `cycle` has just applied. `results` are the control cycles that it triggered.
+    /// Returns what to store for a block that `cycle` has just applied: its history entries, the policies
+    /// whose reason for not acting has changed, and any new thresholds. `results` are the control cycles that
+    /// it triggered.
     pub fn record_block(
         &mut self,
         cycle: &Cycle,
@@ -215,7 +217,7 @@ impl DecisionRecorder {
     ) -> BlockRecord {
         let mut history =
             HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
-        let last_change = folded.changes.iter().rposition(is_policy_change);
+        let last_policy_change = folded.changes.iter().rposition(is_policy_change);
         // The state has only the block's last policies, so a window that closed before a policy change cannot
         // be evaluated. The exception is a single batch of pattern members, which changes no other policy.
         let is_one_member_batch = has_only_one_member_batch(&folded.changes);
@@ -223,18 +225,19 @@ impl DecisionRecorder {
 
         let mut last_request = None;
         let mut policies_to_explain = BTreeSet::new();
-        let mut has_cycle = false;
+        let mut has_evaluated_window = false;
         let mut thresholds = None;
         for (position, change) in folded.changes.iter().enumerate() {
             history.add_change(change, self.evaluation.as_ref());
             if let FoldChange::WindowClosed(window) = change {
                 self.record_outage(window, &mut history);
-                let can_be_evaluated = is_one_member_batch || last_change < Some(position);
+                let precedes_policy_change = last_policy_change.is_some_and(|last| position < last);
+                let can_be_evaluated = !precedes_policy_change || is_one_member_batch;
                 if can_be_evaluated
                     && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
                 {
                     let evaluation = match &genesis_before_batch {
-                        Some(before) if Some(position) < last_change => {
+                        Some(before) if precedes_policy_change => {
                             self.evaluate_before_batch(window, result, cycle, before)
                         }
                         Some(_) | None => {
@@ -243,12 +246,12 @@ impl DecisionRecorder {
                         }
                     };
                     self.record_cycle(cycle, evaluation, result, &mut history);
-                    has_cycle = true;
+                    has_evaluated_window = true;
                 }
             } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
                 last_request = Some(&logged.request().request);
             } else if let FoldChange::PoliciesChanged(change) = change {
-                let is_last = last_change == Some(position);
+                let is_last = last_policy_change == Some(position);
                 if change.is_signed() {
                     self.record_signed_change(cycle, change, is_last, last_request, &mut history);
                 } else {
@@ -269,7 +272,7 @@ impl DecisionRecorder {
 
         let mut record = BlockRecord { entries: history.entries, thresholds, ..BlockRecord::default() };
         // A cycle or an operator's request can change any policy's reason.
-        let affects_all_policies = has_cycle || last_request.is_some();
+        let affects_all_policies = has_evaluated_window || last_request.is_some();
         if affects_all_policies {
             policies_to_explain = (0..self.genesis.policies.len()).collect();
         }
@@ -340,8 +343,9 @@ impl DecisionRecorder {
             .for_other_members(&self.genesis, &earlier_indexes(before, &self.genesis))
     }
 
-    /// Moves to the configuration in force. What is known about a policy survives a change of members, which can come
-    /// twice a minute. Returns the previous configuration.
+    /// Switches to the configuration in force, and returns the previous one. What is stored about each policy
+    /// moves to its new index, so that it survives a change of a pattern's members, which can come twice a
+    /// minute.
     fn follow_configuration(&mut self, cycle: &Cycle) -> Genesis {
         let after = cycle.state().genesis();
         let earlier = earlier_indexes(&self.genesis, after);
@@ -410,22 +414,20 @@ impl DecisionRecorder {
         let policies = state.genesis().policies.iter().enumerate();
         for (index, policy) in policies.filter(|(_, policy)| !witnesses.contains(policy.name.as_str())) {
             let finding = evaluation.finding(index);
-            // A capacity model has a finding in every window. A doubtful finding neither starts nor ends a
-            // symptom.
-            let is_symptom =
-                |symptom: Symptom| symptom.certainty() == Certainty::Proven && symptom != Symptom::Capacity;
-            let has_changed = match finding {
-                Some(finding) => is_symptom(finding.symptom) && self.firing.insert(policy.name.clone()),
-                None => {
-                    window.finality == Finality::Confirmed
-                        && !lasting.contains(policy.name.as_str())
-                        && self.firing.remove(&policy.name)
+            // `firing` has the policies whose symptom has an entry for its start, and none for its end.
+            if let Some(found) = finding {
+                // An autoscaler has a finding in every window, and a doubtful finding starts no symptom.
+                let is_symptom =
+                    found.symptom.certainty() == Certainty::Proven && found.symptom != Symptom::Capacity;
+                if is_symptom && self.firing.insert(policy.name.clone()) {
+                    history.add_finding(policy, finding);
                 }
-            };
-            if has_changed && finding.is_none() {
-                self.record_end_of_symptom(cycle, &evaluation, index, history);
-            } else if has_changed {
-                history.add_finding(policy, finding);
+            } else {
+                let is_over =
+                    window.finality == Finality::Confirmed && !lasting.contains(policy.name.as_str());
+                if is_over && self.firing.remove(&policy.name) {
+                    self.record_end_of_symptom(cycle, &evaluation, index, history);
+                }
             }
             if let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) {
                 let known = state.genesis().target_index(target).and_then(|index| state.target(index));
@@ -476,7 +478,8 @@ impl DecisionRecorder {
         }
     }
 
-    /// Returns an entry for each policy whose symptom has ended without samples, once `local` shows that they are lost.
+    /// Corrects the history of symptoms that ended when their samples stopped. Returns an entry for each one
+    /// whose data, as `local` now shows, was lost, and stops tracking it.
     pub fn take_late_losses(&mut self, cycle: &Cycle, local: LocalFacts<'_>) -> Vec<HistoryEntry> {
         let Some(evaluation) = &self.evaluation else { return Vec::new() };
         let is_lost = |policy: &String, _: &mut UnixMillis| {
@@ -506,12 +509,14 @@ impl DecisionRecorder {
         }
         let explanation = self.explain(cycle, index, LocalFacts::default());
         let key = explanation.key();
-        let before = std::mem::replace(&mut self.recorded[index], RecordedReason { key, idle_inputs });
-        (before.key != self.recorded[index].key).then_some(explanation)
+        let has_changed = key != self.recorded[index].key;
+        self.recorded[index] = RecordedReason { key, idle_inputs };
+        has_changed.then_some(explanation)
     }
 
-    /// Returns the inputs of a policy's reason, if it has nothing to decide. That holds for most
-    /// policies of a large fleet, and spares building their explanations in every cycle.
+    /// Returns a cache key for the explanation of an idle policy: while the key stays the same, so does the
+    /// reason. Returns `None` if the policy is not idle, and its explanation must be built. Most policies of
+    /// a large fleet are idle.
     fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<IdleInputs> {
         let evaluation = self.evaluation.as_ref()?;
         let state = cycle.state();
@@ -572,15 +577,14 @@ fn index_by_target(genesis: &Genesis) -> BTreeMap<TargetId, Vec<usize>> {
     by_target
 }
 
+/// Returns the target that a plan, a receipt or a target update is about.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other changes need no new explanation for one target")]
 fn changed_target(change: &FoldChange) -> Option<&TargetId> {
-    if let FoldChange::PlanLogged(plan) = change {
-        Some(&plan.document().target)
-    } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
-        Some(&receipt.target)
-    } else if let FoldChange::Target { target, .. } = change {
-        Some(target)
-    } else {
-        None
+    match change {
+        FoldChange::PlanLogged(plan) => Some(&plan.document().target),
+        FoldChange::ReceiptLogged { receipt, .. } => Some(&receipt.target),
+        FoldChange::Target { target, .. } => Some(target),
+        _ => None,
     }
 }
 

@@ -62,8 +62,9 @@ impl DecisionRecorder {
         policies.filter_map(|(index, policy)| self.describe_remedy(cycle, index, policy)).collect()
     }
 
-    /// Returns what the policy has done about its pipeline, or `None` if it is no remedy or has nothing to
-    /// report.
+    /// Returns what a policy that acts for a pipeline's watcher has done: whether it has paused or rerun the
+    /// pipeline, and its progress on a current symptom. Returns `None` for any other policy, or if there is
+    /// nothing to report.
     fn describe_remedy(&self, cycle: &Cycle, index: usize, policy: &Policy) -> Option<Remedy> {
         let (engine, pipeline) = pipeline_of(policy)?;
         let state = cycle.state();

@@ -243,6 +243,7 @@ pub fn describe_condition(policy: &Policy) -> String {
     if let Some(calendar) = policy.calendar_condition() {
         return calendar.to_string();
     }
+    // A policy gives either a duration, or a multiple of the series' usual interval, in thousandths.
     let silence_limit = |milli_intervals: u32| {
         let whole = milli_intervals / 1000;
         let thousandths = milli_intervals % 1000;

@@ -19,6 +19,8 @@ pub struct PolicyThresholds {
 }
 
 impl PolicyThresholds {
+    /// Describes a policy for a chart: its reading, its condition, and the values at which its symptom starts
+    /// and ends, if it has such bounds.
     #[must_use]
     pub fn from_policy(policy: &Policy) -> Self {
         let calendar = policy.calendar_condition();

@@ -6,6 +6,7 @@ use crate::explanation::{
 };
 use quorate_cycle::Veto;
 
+/// Returns the obstacle that `quorate why` shows for a veto: its reason code, its summary and the next step.
 pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
     let new = |link, state, reason, summary: &str| {
         Obstacle::new(link, state, reason, summary, format!("vetoed, because {veto}"))

@@ -23,7 +23,9 @@ const MAX_NAME_CHARS: usize = 120;
 pub(crate) struct WorstSeries(BTreeMap<String, BTreeMap<SeriesKey, (Quantity, UnixMillis)>>);
 
 impl WorstSeries {
-    /// Returns the unrecovered series of each paging policy after `window`, which closed under `genesis`.
+    /// Returns, for each paging threshold policy, the series that have not recovered after `window`, so that
+    /// a page can name them. A "severity" is a value that is oriented so that higher is worse, on either side
+    /// of a threshold.
     pub(crate) fn after(mut self, window: &MergedWindow, genesis: &Genesis) -> Self {
         let firing = genesis.policies.iter().zip(&window.readings).filter_map(|(policy, reading)| {
             let threshold = Threshold::of(policy)?;
@@ -76,7 +78,8 @@ impl WorstSeries {
         Some(format!("{}{more}", names.join(", ").replace('=', " ")))
     }
 
-    /// Returns the names of the worst series, and a suffix that counts the others.
+    /// Returns the names of the policy's worst series, and a suffix such as " and 3 more". Returns `None` if
+    /// the policy is no threshold, or has no unrecovered series with a name.
     fn worst(&self, policy: &Policy) -> Option<(Vec<String>, String)> {
         let threshold = Threshold::of(policy)?;
         let series = self.0.get(&policy.name)?.iter();

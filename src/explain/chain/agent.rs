@@ -68,7 +68,8 @@ impl ChainWalk<'_> {
         let state = self.cycle.state();
         let target = &action.target;
         let view = state.target_view(state.genesis().target_index(target)?)?;
-        let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
+        let unapplied_count = self.unapplied_plans().max(view.restraints.unapplied as usize);
+        let has_failed_repeatedly = unapplied_count > 1;
         let (decision, _) = self.evaluation.decision(self.index);
         let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
         // `quorate resume` alone does not end a suspension. The target must be stopped first.
@@ -79,7 +80,7 @@ impl ChainWalk<'_> {
         let plan_error = self.engine_error(target).filter(|error| error.seq.number() > 0);
         let obstacle = match plan_error {
             // One dropped plan is normal: the symptom may have ended before the replicas read that.
-            Some(error) if error.is_dropped_plan() && failed > 1 => blocked(
+            Some(error) if error.is_dropped_plan() && has_failed_repeatedly => blocked(
                 "plans_dropped",
                 "the agent keeps dropping its plans".to_owned(),
                 error.text,
@@ -87,7 +88,7 @@ impl ChainWalk<'_> {
             .next(
                 "act on the agent's reason: ask the person who paused it, or compare the engine with `quorate why`",
             ),
-            Some(error) if !error.is_dropped_plan() && failed > 0 => {
+            Some(error) if !error.is_dropped_plan() && unapplied_count > 0 => {
                 blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(
                         "fix that error, then end the backoff with {stop_command}`quorate resume --target {target}`"
@@ -96,20 +97,21 @@ impl ChainWalk<'_> {
             }
             // One plan may have conflicted with a manual change, and a plan that needs approval may have
             // expired without it. Neither is the agent's fault.
-            None if failed > 1 && !needs_approval => {
-                let detail = format!("the last {failed} plans for {target} were not applied");
+            None if has_failed_repeatedly && !needs_approval => {
+                let detail = format!("the last {unapplied_count} plans for {target} were not applied");
                 blocked("unapplied", "its plans are not applied".to_owned(), detail)
                     .next(format!("`quorate history --target {target}` shows what the agent reported"))
             }
             Some(_) | None if needs_approval => return None,
             Some(_) | None => {
                     // Too few plans have failed, but the newest one may never have got a receipt.
-                    let plan = self.overdue_plan()?;
+                let plan = self.overdue_plan()?;
                 blocked("unapplied", "its plans are not applied".to_owned(), plan.describe())
                     .next("read the log of the target's agent")
             }
         };
-        let backoff_until = view.restraints.backoff_until.filter(|until| Some(*until) > state.now());
+        let is_in_future = |time: &UnixMillis| state.now().is_none_or(|now| *time > now);
+        let backoff_until = view.restraints.backoff_until.filter(is_in_future);
         Some(obstacle.until(backoff_until))
     }
 }

@@ -16,20 +16,24 @@ use quorate_plan::referenced_policies;
 use quorate_types::UnixMillis;
 
 impl<'a> ChainWalk<'a> {
-    /// Returns the loss of a policy that this one depends on, if that keeps this one from acting.
+    /// Returns the obstacle if another policy that this one depends on has lost its data ("is blind"), and
+    /// that keeps this one from acting. Returns `None` otherwise.
     pub(super) fn blind_dependency(&self) -> Option<Box<Obstacle>> {
-        // Stored explanations, which have no local facts, omit this: they are not rewritten when only another
-        // policy changes.
-        self.local.inputs?;
+        // Stored explanations have no local facts. They omit this obstacle, because they are not rewritten
+        // when only another policy changes.
+        let is_stored_explanation = self.local.inputs.is_none();
+        if is_stored_explanation {
+            return None;
+        }
         let judgement = self.judge_inputs()?;
         if self.lost_input().is_some() {
             return None; // The loss is the policy's own.
         }
         // The loss matters if the policy would act on its current symptom, or on one that the loss hides.
-        let is_needed = self.symptom().is_some()
+        let would_act_on_symptom = self.symptom().is_some()
             && self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
-        let would_act = judgement.verdict == Verdict::Blind { would_act: true };
-        if is_needed || would_act { judgement.obstacle } else { None }
+        let may_hide_symptom = judgement.verdict == Verdict::Blind { would_act: true };
+        if would_act_on_symptom || may_hide_symptom { judgement.obstacle } else { None }
     }
 
     /// Judges the first lost input of the policy or of a policy that it depends on. Returns `None` if no loss
@@ -62,21 +66,25 @@ impl<'a> ChainWalk<'a> {
         {
             judgement.hold = *hold;
         }
-        // Under rules 4, both states are normal for one lookback after a start or a new selector.
-        let is_unproven_absence =
-            matches!(lost.loss, Loss::Unknown { .. }) && affected.awaits_a_first_value();
-        judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || is_unproven_absence);
-        // A fault of the source or the target, if there is one, is listed as the cause of this loss.
+        // Under rules that track senders, a lower bound or a missing first value is normal for a short
+        // time after a start or a change of the selector.
+        let lacks_first_value = matches!(lost.loss, Loss::Unknown { .. }) && affected.awaits_a_first_value();
+        judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || lacks_first_value);
+        self.link_causes_of_loss(&lost, &mut judgement);
+        Some(judgement)
+    }
+
+    /// Adds the problems of the source or the target that may have caused `lost`. Those that do not exist are
+    /// ignored later.
+    fn link_causes_of_loss(&self, lost: &LostInput<'_>, judgement: &mut Judgement) {
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
         }
         if let (Condition::Failing(_), Some(action)) = (&self.policy.condition, &self.policy.action) {
-            judgement
-                .causes
-                .push(ProblemKind::TargetUnreadable.about(Subject::Target(action.target.to_string())));
+            let target = Subject::Target(action.target.to_string());
+            judgement.causes.push(ProblemKind::TargetUnreadable.about(target));
         }
-        Some(judgement)
     }
 
     /// Returns the first policy that has lost an input, among this one and its dependencies, and that input.
@@ -91,7 +99,9 @@ impl<'a> ChainWalk<'a> {
         })
     }
 
-    /// Returns what a lost input means for this policy, or `None` if the loss does not matter.
+    /// Returns what a lost input means for this policy, or `None` if the loss does not matter. `NoData` is
+    /// harmless. `Blind` means that the loss may hide a symptom, and it pages if the policy `would_act` on
+    /// that symptom.
     fn verdict_on_loss(&self, lost: &LostInput<'_>) -> Option<Verdict> {
         let would_act = || self.would_respond();
         let verdict = match lost.loss {

@@ -9,7 +9,9 @@ use quorate_documents::{
 };
 
 impl ChainWalk<'_> {
-    /// Returns why no plan can answer the symptom, if that is so.
+    /// Returns the obstacle if waiting would not produce a plan that ends the symptom: the target is at a
+    /// limit or is being removed, its agent fails, or the policy's goal is missed. Returns `None` otherwise,
+    /// and if there is no symptom.
     pub(super) fn dead_end(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let finding = self.symptom()?;
         match self.demand(action, finding) {
@@ -61,7 +63,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns why a model's pool stays below the size that its load needs.
+    /// Returns why an autoscaling policy keeps its pool below the size that the load needs: contradictory
+    /// metrics, a bottleneck elsewhere, or the pool's `max`. Returns `None` if none of these applies.
     pub(super) fn scaling_limit(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index);
         // Contradictory series come first, because the limit and the needed size are computed from them.

@@ -24,12 +24,15 @@ pub(super) enum Demand {
 }
 
 impl ChainWalk<'_> {
-    /// Compares what the finding asks for with the target's current state.
+    /// Returns whether the finding still asks for a change of the target, is already satisfied, or asks for
+    /// more than the policy can do.
     pub(super) fn demand(&self, action: &PolicyAction, finding: &Finding) -> Demand {
+        // A plan or a manual change has already responded to these events.
+        if self.evaluation.is_answered(&self.policy.name) {
+            return Demand::Met;
+        }
         let state = self.target_state();
         let is_met = match action.change {
-            // A plan or a manual change has already responded to these events.
-            _ if self.evaluation.is_answered(&self.policy.name) => true,
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale => {
                 return self.demand_on_amount(action, finding).unwrap_or(Demand::Change);
             }
@@ -37,11 +40,12 @@ impl ChainWalk<'_> {
             ActionKind::Resume | ActionKind::ResumeManualPause => state == Some(DesiredState::Running {}),
             ActionKind::Choose(choice) => state == Some(DesiredState::Chosen { choice }),
             ActionKind::Notify => self.has_notified(action, finding),
+            // A retry leaves no state on the target that could satisfy it.
             ActionKind::Retry => false,
         };
         if !is_met {
             Demand::Change
-        } else if self.should_end_symptom(action) && !self.evaluation.is_answered(&self.policy.name) {
+        } else if self.should_end_symptom(action) {
             // The change was meant to end the symptom, but the symptom remains.
             Demand::BeyondLimit
         } else {
@@ -49,7 +53,9 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns the demand on a pool or a number, or `None` if the target or the finding has no amount.
+    /// Returns whether a target with a size (a pool or a number) can still move in the direction that the
+    /// policy asks for. If it cannot, the result is `BeyondLimit` if that is a fault, and `Met` if it is
+    /// normal. Returns `None` if the target or the finding has no size.
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
         let amount = i64::from(self.target_state()?.numeric_value()?);
         let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
@@ -58,7 +64,8 @@ impl ChainWalk<'_> {
             return None;
         };
         // A size above `max` is out of bounds (PLAN-5), which the planner reports. It is not "at its `max`".
-        if amount > max.into() && matches!(action.change, ActionKind::AddSlots(1..)) {
+        let adds_slots = matches!(action.change, ActionKind::AddSlots(1..));
+        if amount > max.into() && adds_slots {
             return Some(Demand::Change);
         }
         // Calendars can narrow the target's limits.
@@ -66,23 +73,24 @@ impl ChainWalk<'_> {
         let min = i64::from(min.max(bounds.min));
         let max = i64::from(max.min(bounds.max));
         // A dead band forbids smaller steps, also the last one to a limit.
-        let can_rise_to =
-            |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));
-        let can_fall_to =
-            |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
+        let smallest_step_up = i64::from(action.controls.up.dead_band.max(1));
+        let smallest_step_down = i64::from(action.controls.down.dead_band.max(1));
+        let can_rise_to = |wanted: i64| wanted.min(max) - amount >= smallest_step_up;
+        let can_fall_to = |wanted: i64| amount - wanted.max(min) >= smallest_step_down;
         // `otherwise` is the demand if the target cannot move any further.
         let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
         Some(match action.change {
-            // Load at `max` is a fault, unless the policy only restores capacity or acts for a watcher. The
-            // watcher itself pages if the backlog delays a pipeline.
-            ActionKind::AddSlots(1..) if !self.restores_capacity(action) && !is_remedy(self.policy) => {
-                change_if(can_rise_to(max), Demand::BeyondLimit)
+            ActionKind::AddSlots(_) if adds_slots => {
+                // Load at `max` is a fault, unless the policy only restores capacity or acts for a watcher.
+                // The watcher itself pages if the backlog delays a pipeline.
+                let is_max_normal = self.restores_capacity(action) || is_remedy(self.policy);
+                change_if(can_rise_to(max), if is_max_normal { Demand::Met } else { Demand::BeyondLimit })
             }
-            ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
-            ActionKind::AddSlots(_) if self.should_end_symptom(action) => {
-                change_if(can_fall_to(min), Demand::BeyondLimit)
+            // A negative number removes slots.
+            ActionKind::AddSlots(_) => {
+                let is_min_normal = !self.should_end_symptom(action);
+                change_if(can_fall_to(min), if is_min_normal { Demand::Met } else { Demand::BeyondLimit })
             }
-            ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
             ActionKind::SetSlots(wanted) => {
                 let is_possible = match self.policy.calendar_bound() {
                     Some(CalendarBound::Min(_)) => can_rise_to(wanted.into()),
@@ -93,16 +101,17 @@ impl ChainWalk<'_> {
                 change_if(is_possible, if is_symptom_a_fault { Demand::BeyondLimit } else { Demand::Met })
             }
             ActionKind::Scale => {
-                let size = finding.observed?;
+                let recommended_size = finding.observed?;
                 let to_integer = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
                 // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
-                let has_bottleneck = finding.against > Some(Quantity::ZERO);
-                let needs_more = has_bottleneck || self.cycle.required_size_above_max(self.index).is_some();
-                if can_rise_to(to_integer(size.low)) {
+                let has_bottleneck = finding.against.is_some_and(|needed| needed > Quantity::ZERO);
+                let is_capped_by_max =
+                    || self.cycle.required_size_above_max(self.index).is_some() && !can_rise_to(max);
+                if can_rise_to(to_integer(recommended_size.low)) {
                     Demand::Change
-                } else if needs_more && (has_bottleneck || !can_rise_to(max)) {
+                } else if has_bottleneck || is_capped_by_max() {
                     Demand::BeyondLimit
-                } else if can_fall_to(to_integer(size.high)) {
+                } else if can_fall_to(to_integer(recommended_size.high)) {
                     Demand::Optional
                 } else {
                     Demand::Met

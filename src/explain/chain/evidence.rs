@@ -38,11 +38,13 @@ pub(crate) enum Evidence {
 }
 
 impl ChainWalk<'_> {
-    /// Returns what the newest window shows of the policy's symptom.
+    /// Returns whether the newest window shows the policy's symptom, shows it developing, shows a recovery,
+    /// or lacks the data to decide.
     pub(super) fn evidence(&self) -> Evidence {
         let now = self.evaluation.window.closed_at;
+        // A `Blind` finding only triggers the fallback for missing data. It does not show the symptom.
         if let Some(finding) = self.symptom().filter(|finding| finding.symptom != Symptom::Blind) {
-            // A model has a finding in every window, even if its pool has the right size.
+            // An autoscaler has a finding in every window, even if its pool has the right size.
             let is_satisfied = finding.symptom == Symptom::Capacity
                 && self.goal_fault().is_none()
                 && self.policy.action.as_ref().is_none_or(|action| {
@@ -57,7 +59,8 @@ impl ChainWalk<'_> {
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
             let indicator = &self.policy.indicator;
-            // The mean of a metric that has arrived, and is not a level, is a histogram's mean.
+            // A histogram is sparse: it has a value only while it has events. Quantiles always come from
+            // one, and so does the mean of a metric that is known not to be a gauge ("level").
             let is_histogram_mean =
                 || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
             let is_sparse = indicator.statistic.quantile().is_some() || is_histogram_mean();
@@ -72,7 +75,9 @@ impl ChainWalk<'_> {
         self.threshold_evidence().unwrap_or(Evidence::Clear)
     }
 
-    /// Judges a threshold's reading. Returns `None` if it is clear, or the condition is no threshold.
+    /// Returns what the reading of a threshold without a symptom shows: an idle histogram, missing data, or a
+    /// value between the threshold and the recovery level. Returns `None` if the reading shows a recovery, or
+    /// the condition is no threshold.
     fn threshold_evidence(&self) -> Option<Evidence> {
         let Condition::Threshold { side, enter, leave, .. } = self.policy.condition else { return None };
         // A calendar's condition has the form of a threshold, but reads no metric.
@@ -85,7 +90,8 @@ impl ChainWalk<'_> {
             if indicator.statistic == Statistic::Increase {
                 return self.counter_gap().map(|_| Evidence::Unknown);
             }
-            // Under rules 4, the catalog shows whether the histogram is missing rather than idle.
+            // Under rules that track senders, the catalog of received metrics shows whether an export of the
+            // histogram is missing. Otherwise the histogram is merely idle.
             let is_missed = self.tracks_senders()
                 && self.local.catalog.is_some_and(|catalog| catalog.is_missed(indicator));
             if is_missed {

@@ -30,10 +30,13 @@ impl ChainWalk<'_> {
         is_true(&self.evaluate_steps(upper_bound))
     }
 
-    /// Returns whether the expression's values are too wide for it, or make it divide by zero. An idle 0 / 0 is harmless.
+    /// Returns whether the expression has no result because the ranges of its values are too wide, or because
+    /// it divides by zero. A result that is missing only because nothing is happening, as in 0 / 0, does not
+    /// count.
     pub(super) fn has_undecidable_values(&self) -> bool {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return false };
-        let values = self.evaluate_steps(|_, events| events);
+        let keep_increase = |_: &Indicator, increase: Interval| increase;
+        let values = self.evaluate_steps(keep_increase);
         // The steps are in postfix order, so each one takes its operands from the top of this stack.
         let mut operands: Vec<Operand> = Vec::new();
         for (step, value) in expression.steps().iter().zip(values) {
@@ -41,9 +44,11 @@ impl ChainWalk<'_> {
             // A step is idle if it lacks a value only because nothing is happening.
             let is_idle = match (step, value) {
                 (_, StepValue::Number(_) | StepValue::Condition(_)) => false,
+                // This step reads another policy's finding.
                 (ExpressionStep::Found(policy), _) => !self.has_lost_histogram(policy),
                 // An input that is really lost is reported separately, as a `Loss`.
                 (ExpressionStep::Input(_), _) => true,
+                // The first operand is the numerator, so this is 0 / 0.
                 (ExpressionStep::Divide, _) if taken[0].value == StepValue::Number(ZERO.into()) => true,
                 // One doubtful alternative may hide the symptom, even if the others are idle.
                 (ExpressionStep::Any(_), _) => !taken.iter().any(Operand::is_doubtful),
@@ -64,8 +69,9 @@ impl ChainWalk<'_> {
         })
     }
 
-    /// Returns the value of each step of the expression, or nothing if the condition is no expression. A counter
-    /// without samples counts as zero, and `assume` narrows the increase of any other.
+    /// Returns the value of each step of the expression, or nothing if the condition is no expression. A
+    /// counter without samples counts as zero. For any other counter, `assume` maps the measured increase to
+    /// the one to use.
     fn evaluate_steps(&self, assume: impl Fn(&Indicator, Interval) -> Interval) -> Vec<StepValue> {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return Vec::new() };
         let values = Vec::from_iter(self.inputs().map(|(indicator, reading)| {

@@ -23,7 +23,8 @@ use quorate_plan::{HoldReason, PolicyDecision, QuietReason};
 use quorate_types::{Millis, UnixMillis};
 
 impl ChainWalk<'_> {
-    /// Checks the links from telemetry up to the policy's condition.
+    /// Checks the preconditions ("links") from the arrival of telemetry up to the policy's condition, and
+    /// records those that are satisfied. Returns the first obstacle as the error.
     pub(super) fn check_inputs(&mut self) -> Check {
         let (decision, _) = self.evaluation.decision(self.index);
         let finding = self.evaluation.finding(self.index);
@@ -34,34 +35,20 @@ impl ChainWalk<'_> {
         if let Some(schedule) = self.policy.calendar_condition() {
             return self.check_calendar(&schedule);
         }
-        let is_unconfirmed = finding.is_some_and(|finding| finding.symptom == Symptom::Unconfirmed);
-        let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
-        // A loss ends the chain only if it is the reason why the policy does nothing.
-        let is_first_obstacle = |lost: &LostInput<'_>| match lost.loss {
-            // A policy with a fallback acts on this loss.
-            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
-                finding.is_none_or(|finding| finding.symptom != Symptom::Blind)
-            }
-            // Without a duration, a goal's finding only repeats the pool's size.
-            Loss::NeverRead | Loss::Unusable if self.lacks_job_duration() => true,
-            Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
-            Loss::Imprecise | Loss::Uncounted | Loss::UnprovenSilence(_) => is_quiet,
-            // Between the first two samples, a missing interval is normal.
-            Loss::StoppedWithoutInterval(since) => {
-                is_quiet
-                    && self.window_end().since(since) > self.cycle.state().genesis().parameters.longest_hold
-            }
-        };
-        let mut lost = self.lost_input();
-        if let Some(lost) = lost.take_if(|lost| is_first_obstacle(lost) && !self.works_around(lost)) {
+        let lost = self.lost_input();
+        if let Some(lost) = &lost
+            && self.is_cause_of_inaction(lost.loss)
+            && !self.works_around(lost)
+        {
             // An imprecise value has arrived, so its telemetry links are satisfied.
             if lost.loss == Loss::Imprecise {
                 self.pass_readings();
             }
-            return Err(self.loss_obstacle(&lost));
+            return Err(self.loss_obstacle(lost));
         }
         // A goal can work without some of its series. Their loss is shown with what it has learned.
         let optional_loss = if self.is_checked_goal() { lost } else { None };
+        let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
         // No needed input is lost, so a quiet policy without a value has had no events to count.
         let may_lack_events =
             is_quiet && !self.is_decided() && !self.watches_silence() && optional_loss.is_none();
@@ -75,7 +62,31 @@ impl ChainWalk<'_> {
         self.check_condition(decision, finding)
     }
 
-    /// Checks the link of the policy's condition, from the planner's decision and the detector's finding.
+    /// Returns whether this loss of an input is the reason why the policy does nothing.
+    fn is_cause_of_inaction(&self, loss: Loss) -> bool {
+        let (decision, _) = self.evaluation.decision(self.index);
+        let symptom = self.evaluation.finding(self.index).map(|finding| finding.symptom);
+        let found_nothing = matches!(decision, PolicyDecision::Quiet { .. });
+        match loss {
+            // A `Blind` finding means that the policy has a fallback, which acts on this very loss.
+            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
+                symptom != Some(Symptom::Blind)
+            }
+            // Without the jobs' duration, a goal has a finding, but that only repeats the pool's size.
+            Loss::NeverRead | Loss::Unusable if self.lacks_job_duration() => true,
+            Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => {
+                found_nothing || symptom == Some(Symptom::Unconfirmed)
+            }
+            Loss::Imprecise | Loss::Uncounted | Loss::UnprovenSilence(_) => found_nothing,
+            // Between a series' first two samples, its interval is always unknown, so only a long gap counts.
+            Loss::StoppedWithoutInterval(since) => {
+                let longest_normal_gap = self.cycle.state().genesis().parameters.longest_hold;
+                found_nothing && self.window_end().since(since) > longest_normal_gap
+            }
+        }
+    }
+
+    /// Records the policy's condition as satisfied, or returns why it is not as the error.
     fn check_condition(&mut self, decision: &PolicyDecision, finding: Option<&Finding>) -> Check {
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
@@ -95,8 +106,8 @@ impl ChainWalk<'_> {
             (PolicyDecision::Quiet { .. }, _) => Err(self.explain_no_finding()),
             (_, Some(finding)) => {
                 let mut detail = self.describe_finding(finding);
-                // A model's finding is new in every window, and the other two descriptions already have a
-                // time.
+                // A start time means nothing for `Capacity`, whose finding is new in every window. The
+                // descriptions of `Absence` and `Blind` already contain it.
                 if !matches!(finding.symptom, Symptom::Capacity | Symptom::Absence | Symptom::Blind) {
                     detail += &format!(" since {}", format_time(finding.since));
                 }
@@ -251,11 +262,11 @@ impl ChainWalk<'_> {
             );
         }
         let pending = self.cycle.pending_symptom(self.index);
+        if pending.is_none() && reading.value().is_some_and(|value| straddles_threshold(self.policy, value)) {
+            return self.undecided();
+        }
         // `comparison` describes a pending symptom. Only a threshold has numbers to show.
         let comparison = match (condition, reading.value()) {
-            (_, Some(value)) if straddles_threshold(self.policy, value) && pending.is_none() => {
-                return self.undecided();
-            }
             (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
                 if value.low >= *enter =>
             {
@@ -269,7 +280,8 @@ impl ChainWalk<'_> {
             _ => "true".to_owned(),
         };
         if let Some((started, hold)) = pending {
-            let held = Millis::from_secs(self.window_end().since(started).min(hold).as_millis() / 1000);
+            let held_ms = self.window_end().since(started).min(hold).as_millis();
+            let held = Millis::from_secs(held_ms / 1000); // Rounded down to whole seconds.
             let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
             return Obstacle::new(
                 Link::Condition,

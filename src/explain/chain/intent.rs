@@ -108,8 +108,9 @@ impl ChainWalk<'_> {
     /// Returns whether the policy shrinks its target because it is idle, and not because of a fault.
     pub(super) fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
         let amount = self.target_state().and_then(DesiredState::numeric_value);
-        let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
-            || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
+        let is_below_current = |wanted| amount.is_some_and(|amount| wanted < amount);
+        let lowers = matches!(action.change, ActionKind::AddSlots(change) if change < 0)
+            || matches!(action.change, ActionKind::SetSlots(wanted) if is_below_current(wanted));
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
         let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
@@ -128,8 +129,9 @@ impl ChainWalk<'_> {
         let initial = genesis.target(target).and_then(|target| target.kind.initial_state().numeric_value());
         genesis.declarations().any(|(policy, instances)| {
             let Some(action) = &policy.action else { return false };
+            let exceeds_initial = |wanted| initial.is_none_or(|initial| wanted > initial);
             let raises = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::Scale)
-                || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) > initial);
+                || matches!(action.change, ActionKind::SetSlots(wanted) if exceeds_initial(wanted));
             // A template has one instance for each target, named `template@target`.
             let is_for_target = || match &genesis.policies[instances] {
                 [only] => only.action.as_ref().is_some_and(|action| action.target == *target),

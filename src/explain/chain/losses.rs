@@ -87,8 +87,8 @@ impl<'a> ChainWalk<'a> {
         let counts_series = |indicator: &Indicator| {
             indicator.statistic == Statistic::Increase && selector_matches(rules, &indicator.selector, series)
         };
-        // A burst stays in the reading for the period `over`, so it can only outlast a shorter `hold`.
-        let burst_outlasts = |hold| hold == Millis::ZERO || self.policy.over > Some(hold);
+        // A burst stays in the reading for the period `over`. The condition must last for `hold`.
+        let burst_outlasts = |hold| hold == Millis::ZERO || self.policy.over.is_some_and(|over| over > hold);
         let may_fire = match self.policy.condition {
             Condition::Threshold { side: ThresholdSide::Above, hold, .. } => burst_outlasts(hold),
             Condition::Expression { hold, .. } => {
@@ -115,8 +115,9 @@ impl<'a> ChainWalk<'a> {
             })
     }
 
-    /// Gives an unbounded reading the upper bound that it has if the large first values of new counters were
-    /// all new events. Other causes of a missing bound have pages of their own.
+    /// Gives `reading` an upper bound if it has none. A new counter's first value may or may not consist of
+    /// new events, so the bound is the median plus all large first values. Other causes of a missing bound
+    /// are ignored here, because they have pages of their own.
     pub(super) fn bound_by_first_values(&self, indicator: &Indicator, reading: Interval) -> Interval {
         let Some(catalog) = self.local.catalog else { return reading };
         // An incomplete list of first values would give a bound that is too low.
@@ -127,7 +128,10 @@ impl<'a> ChainWalk<'a> {
         let counted = catalog
             .large_first_values()
             .filter(|(series, ..)| selector_matches(rules, &indicator.selector, series));
-        let high = counted.fold(reading.median, |sum, (_, value, _)| sum.plus(*value));
+        let mut high = reading.median;
+        for (_, first_value, _) in counted {
+            high = high.plus(*first_value);
+        }
         Interval { high, ..reading }
     }
 
@@ -145,7 +149,8 @@ impl<'a> ChainWalk<'a> {
         })
     }
 
-    /// Returns the most serious loss among the inputs that the policy needs.
+    /// Returns the first input with a serious loss, or else the first with a minor one (it may never have had
+    /// data). Returns `None` if the policy has all the data that it needs.
     pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
         // Missing samples also make a sum low, so such a finding does not show that the input arrives.
         let has_enough_data = self.is_decided() && !self.is_low_sum();
@@ -177,21 +182,27 @@ impl<'a> ChainWalk<'a> {
             && self.inputs().all(|(indicator, reading)| is_usable(indicator, reading))
     }
 
+    /// Returns the state of the sources that send the metric of `indicator`.
+    fn source_state(&self, indicator: &Indicator) -> SourceState {
+        let inputs = self.local.inputs;
+        inputs.map_or(SourceState::Unknown, |inputs| inputs.source_state(indicator, self.local.catalog))
+    }
+
+    /// Returns whether this replica has received, or expects, exports from a source of `indicator`.
+    fn has_source(&self, indicator: &Indicator) -> bool {
+        matches!(self.source_state(indicator), SourceState::Present | SourceState::SilentSince(_))
+    }
+
     /// Returns how the policy's input at `position` is lost, or `None` if it has a usable value or merely has
     /// no events. Position 0 is the main input.
     fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
-        let source = || {
-            let inputs = self.local.inputs;
-            inputs.map_or(SourceState::Unknown, |inputs| inputs.source_state(indicator, self.local.catalog))
-        };
-        let has_source = || matches!(source(), SourceState::Present | SourceState::SilentSince(_));
-        let index = || self.evaluation.indicator_indexes(self.index).nth(position);
+        let reading_index = || self.evaluation.indicator_indexes(self.index).nth(position);
         let watches_silence = self.watches_silence();
-        let since = match reading {
+        match reading {
             IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
                 // A sum over a period has a value even without samples.
                 if self.has_running_count()
-                    && let SourceState::SilentSince(since) = source()
+                    && let SourceState::SilentSince(since) = self.source_state(indicator)
                 {
                     return Some(Loss::SourceSilent(since));
                 }
@@ -200,37 +211,49 @@ impl<'a> ChainWalk<'a> {
                     && !self.is_decided()
                     && (undecided_reason(self.policy, reading).is_some() || self.has_undecidable_values())
                     && self.cycle.pending_symptom(self.index).is_none();
-                return is_imprecise.then_some(Loss::Imprecise);
+                is_imprecise.then_some(Loss::Imprecise)
             }
             IndicatorReading::Unknown => {
-                let has_had_data = self.cycle.state().has_had_value(index()?) || has_source();
-                return Some(Loss::Unknown { has_had_data });
+                let has_had_data =
+                    self.cycle.state().has_had_value(reading_index()?) || self.has_source(indicator);
+                Some(Loss::Unknown { has_had_data })
             }
-            // Silence is the symptom of this policy, but without a usual interval it cannot detect it.
+            // Silence is the symptom of this policy, but it has not learned the series' usual interval yet.
             IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 }
                 if watches_silence && self.tracks_senders() =>
             {
-                return Some(Loss::StoppedWithoutInterval(since));
+                Some(Loss::StoppedWithoutInterval(since))
             }
-            IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => {
-                return self.unproven_silence();
-            }
+            IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => self.unproven_silence(),
             // Replicas derive these series only for the data sets that have recent events.
-            IndicatorReading::NoSamples { .. } if indicator.selector.name.starts_with("lineage.") => {
-                return None;
+            IndicatorReading::NoSamples { .. } if indicator.selector.name.starts_with("lineage.") => None,
+            IndicatorReading::NoSamples { since, .. } => {
+                self.loss_without_samples(position, reading_index()?, indicator, since)
             }
-            IndicatorReading::NoSamples { since, .. } => since,
-        };
+        }
+    }
+
+    /// Returns how an input without samples is lost, or `None` if it merely has no events to report.
+    ///
+    /// `position` is its index among the policy's inputs, and `reading_index` among the window's readings.
+    /// `last_sampled` is `None` if the series has never had a sample.
+    fn loss_without_samples(
+        &self,
+        position: usize,
+        reading_index: usize,
+        indicator: &Indicator,
+        last_sampled: Option<UnixMillis>,
+    ) -> Option<Loss> {
         // A missing counter is harmless if the target is already in the state that the policy asks for.
         let is_harmless = || {
             indicator.statistic == Statistic::Increase
                 && self.policy.action.as_ref().is_some_and(|action| self.is_in_requested_state(action))
         };
-        let needs_samples = (watches_silence || !self.counts_events(indicator, index()?)) && !is_harmless();
-        let may_lack_events = || !needs_samples && has_source();
+        let silence_means_no_events = !self.watches_silence() && self.counts_events(indicator, reading_index);
+        let needs_samples = !silence_means_no_events && !is_harmless();
+        let may_lack_events = || !needs_samples && self.has_source(indicator);
 
-        // `since` is `None` if the series has never had a sample.
-        match (since, source()) {
+        match (last_sampled, self.source_state(indicator)) {
             (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
                 Some(Loss::Stopped(since))
             }
@@ -258,7 +281,8 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
-    /// Returns a loss if only lost data keeps the policy from finding that its series is silent.
+    /// Returns a loss if the policy watches for a silent series, and would have found that silence but for
+    /// windows with lost data. Returns `None` otherwise.
     fn unproven_silence(&self) -> Option<Loss> {
         let (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }) =
             self.policy.condition
@@ -275,7 +299,8 @@ impl<'a> ChainWalk<'a> {
             .map(|(since, _)| Loss::UnprovenSilence(since))
     }
 
-    /// Returns since when a threshold's counter has had no samples, unless something shows that it had no events.
+    /// Returns the time of the last sample, if a threshold's main input has no samples and an export is
+    /// probably missing. Returns `None` if it has samples, or probably just had no events.
     pub(super) fn counter_gap(&self) -> Option<UnixMillis> {
         let (indicator, IndicatorReading::NoSamples { since: Some(since), learned_interval_ms }) =
             self.inputs().next()?
@@ -288,18 +313,22 @@ impl<'a> ChainWalk<'a> {
         let catalog = self.local.catalog?;
         let parameters = &self.cycle.state().genesis().parameters;
         // A periodic counter also disappears when its process exits, so only a short absence is a gap.
-        let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
-        // A histogram has no quantile or mean in an export without events. Occasional processes that export
-        // once have no usual interval.
+        let longest_gap = parameters.longest_hold.times(2);
+        let is_short = self.evaluation.window.closed_at.since(since) <= longest_gap;
+        // Only a counter that is exported at a known interval has a sample in every export. A histogram has
+        // no quantile or mean in an export without events.
         let is_running_total = indicator.statistic == Statistic::Increase
             && catalog.is_metric_periodic(indicator)
             && learned_interval_ms > 0;
-        // Exports are counted only when a window closes. This is the period in which an export would
-        // certainly have given this window a sample.
-        let without_samples = since.plus(parameters.grace).plus(parameters.window)..self.window_end();
-        let is_gap = (is_short && is_running_total)
-            || self.local.inputs?.awaits_export(indicator, catalog, without_samples);
-        is_gap.then_some(since)
+        if is_short && is_running_total {
+            return Some(since);
+        }
+
+        // Otherwise, it is a gap only if the whole source has not exported. The period starts late, because
+        // the export that carried the last sample is counted only when its window closes.
+        let last_export_counted_by = since.plus(parameters.grace).plus(parameters.window);
+        let silent_period = last_export_counted_by..self.window_end();
+        self.local.inputs?.awaits_export(indicator, catalog, silent_period).then_some(since)
     }
 
     /// Returns whether the policy's reading adds up the events of several windows.
@@ -333,7 +362,8 @@ impl<'a> ChainWalk<'a> {
         matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
     }
 
-    /// Returns whether the policy can treat a lack of samples as a lack of events. `index` is that of the reading.
+    /// Returns whether a lack of samples of `indicator` can be read as a lack of events, which is never so
+    /// for a gauge ("level"). `index` is the position of its reading in the window.
     fn counts_events(&self, indicator: &Indicator, index: usize) -> bool {
         match indicator.statistic {
             // These read gauges, which always have a value.
@@ -354,7 +384,8 @@ impl<'a> ChainWalk<'a> {
         self.local.catalog?.is_level(indicator)
     }
 
-    /// Returns whether a model's other counters show jobs that the counter at `position` should have counted.
+    /// Returns whether an autoscaler's other series show jobs that its input at `position` should have
+    /// counted. That proves that the input has stopped, and is not merely idle.
     fn other_counters_rise(&self, position: usize) -> bool {
         let series = self.policy.job_series();
         let rises = |counter: JobSeries| {

@@ -35,16 +35,17 @@ pub(super) struct NewestPlan<'a> {
 impl NewestPlan<'_> {
     /// Describes the plan and how far it has come, such as "plan 7 of grow (2 -> 4 slots, ..., applied)".
     pub(super) fn describe(&self) -> String {
-        let progress = match (self.record.applied, self.awaited, self.mode, &self.obstacle) {
-            (true, ..) if self.is_undone => "applied, and undone since".to_owned(),
-            (true, ..) => "applied".to_owned(),
-            (false, Some(_), ..) => "waiting for approval".to_owned(),
-            (false, None, _, Some(obstacle)) if !self.has_receipt => {
-                format!("not applied, because {obstacle}")
+        let progress = if self.record.applied {
+            if self.is_undone { "applied, and undone since" } else { "applied" }.to_owned()
+        } else if self.awaited.is_some() {
+            "waiting for approval".to_owned()
+        } else {
+            match (&self.obstacle, self.mode) {
+                (Some(obstacle), _) if !self.has_receipt => format!("not applied, because {obstacle}"),
+                (None, Mode::Waiting) => "not approved".to_owned(),
+                (None, Mode::Act) if !self.has_receipt => "no receipt".to_owned(),
+                (_, _) => "not applied".to_owned(),
             }
-            (false, None, Mode::Waiting, None) => "not approved".to_owned(),
-            (false, None, Mode::Act, None) if !self.has_receipt => "no receipt".to_owned(),
-            (false, None, ..) => "not applied".to_owned(),
         };
         let seq = self.document.seq;
         let policy = &self.record.policy;
@@ -60,6 +61,7 @@ impl NewestPlan<'_> {
         self.awaited.is_some() || awaits_receipt
     }
 
+    /// Returns the obstacle if the plan waits for approvals, with their count and deadline.
     fn approval_obstacle(&self) -> Option<Box<Obstacle>> {
         let (approvals, deadline) = self.awaited?;
         let required = approvals.required_approvals();
@@ -155,7 +157,8 @@ impl<'a> ChainWalk<'a> {
         may_undo.then(|| format!("; {plan} cannot be undone, because {obstacle}"))
     }
 
-    /// Checks whether this policy's newest plan waits for operators or for an agent.
+    /// Returns the obstacle as the error if this policy's newest plan waits for approvals or for an agent,
+    /// and `Ok` if it has no such plan.
     pub(super) fn check_plan_in_flight(&mut self) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name) else {
             return Ok(());
@@ -190,7 +193,8 @@ impl<'a> ChainWalk<'a> {
         );
     }
 
-    /// Follows the plan that the policy derived in cycle `seq`, if it is not waiting for operators or an agent.
+    /// Returns, always as the error, how far the plan of cycle `seq` has come: it is not certified yet, was
+    /// applied, or was not applied. The caller has ruled out that it waits for approvals or an agent.
     pub(super) fn check_new_plan(&mut self, seq: CycleNumber, from: DesiredState, to: DesiredState) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.document.seq == seq) else {
             let detail =

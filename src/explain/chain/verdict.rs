@@ -85,8 +85,8 @@ impl Judgement {
 }
 
 impl ChainWalk<'_> {
-    /// Combines the verdicts on the policy's inputs and on its symptom. Returns `None` if the policy has its
-    /// data and nothing to do.
+    /// Returns the policy's state, from the verdict on its inputs ("blindness" is a loss of data) and that on
+    /// its symptom. Returns `None` if the policy has its data and nothing to do.
     pub(super) fn judge(&self) -> Option<Judgement> {
         let blindness = self.judge_inputs();
         let input_verdict = blindness.as_ref().map(|blindness| blindness.verdict);
@@ -190,7 +190,8 @@ impl ChainWalk<'_> {
         self.evaluation.finding(self.index).filter(is_present)
     }
 
-    /// Returns whether a hold only limits the pace at which the policy gives up idle capacity or asks for approvals.
+    /// Returns whether the planner's reason `why` is a rate limit that should not page. That is so if it only
+    /// delays the release of idle capacity, or if operators' approvals set the pace.
     fn is_deliberate_pace(&self, action: &PolicyAction, why: &HoldReason) -> bool {
         // The other targets count as changing only because operators have not approved their plans yet.
         if matches!(why, HoldReason::TooManyChanging { .. })
@@ -199,7 +200,7 @@ impl ChainWalk<'_> {
         {
             return true;
         }
-        let is_pace = matches!(
+        let is_rate_limit = matches!(
             why,
             HoldReason::PlansPerHour { .. }
                 | HoldReason::PolicyPlansPerHour { .. }
@@ -208,7 +209,7 @@ impl ChainWalk<'_> {
                 | HoldReason::BackedOff { .. }
                 | HoldReason::KeepsFailing { .. }
         );
-        is_pace && self.releases_idle_capacity(action)
+        is_rate_limit && self.releases_idle_capacity(action)
     }
 
     /// Returns whether a proposer's hold that no person has approved keeps the policy from responding to a load or a
@@ -228,45 +229,57 @@ impl ChainWalk<'_> {
         Some(holds::obstacle(&why, self.policy, action))
     }
 
-    /// Judges a symptom that still asks for a change. Deliberate holds come first, and then dead ends.
+    /// Returns what the loop does about a symptom that still asks for a change. The first explanation that
+    /// applies wins. `Held` means that people have chosen not to act, and `Unanswered` that the loop cannot
+    /// act.
     fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
         let (decision, _) = self.evaluation.decision(self.index);
         let judged = |verdict, obstacle| Judgement::new(verdict, Some(obstacle));
-        let hold = match decision {
-            PolicyDecision::Held { why } => Some((holds::verdict(why), why)),
+        let planner_hold = match decision {
+            PolicyDecision::Held { why } => Some(why),
             PolicyDecision::Quiet { .. }
             | PolicyDecision::Found
             | PolicyDecision::Fired { .. }
             | PolicyDecision::TookBack { .. }
             | PolicyDecision::Advised { .. } => None,
         };
+        // A stop, a freeze, shadow mode or a pending approval.
         if let Some(obstacle) = self.deliberate_hold(action).or_else(|| self.pending_approval()) {
-            judged(Verdict::Held, obstacle)
-        } else if let Some(veto) = self.evaluation.veto(self.index) {
-            judged(self.verdict_on_veto(action, veto), vetoes::obstacle(veto))
-        } else if let Some((Verdict::Held, why)) = hold {
-            // No person has chosen this hold, so it must not suppress the page.
+            return judged(Verdict::Held, obstacle);
+        }
+        if let Some(veto) = self.evaluation.veto(self.index) {
+            return judged(self.verdict_on_veto(action, veto), vetoes::obstacle(veto));
+        }
+        if let Some(why) = planner_hold
+            && holds::verdict(why) == Verdict::Held
+        {
+            // If no person has chosen the proposal's hold, it must not suppress the page.
             let is_unattended = matches!(why, HoldReason::Proposal { .. }) && self.is_held_unattended(action);
             let verdict = if is_unattended { Verdict::Unanswered } else { Verdict::Held };
-            judged(verdict, holds::obstacle(why, self.policy, action))
-        } else if let Some(obstacle) = self.dead_end(action) {
-            judged(Verdict::Unanswered, obstacle)
-        } else if let Some((_, why)) = hold.filter(|(_, why)| self.is_deliberate_pace(action, why)) {
-            judged(Verdict::Held, holds::obstacle(why, self.policy, action))
-        } else if let Some((verdict, why)) = hold {
-            judged(verdict, holds::obstacle(why, self.policy, action))
-        } else if self.newest_plan().is_none_or(|plan| !self.is_of_recent_cycle(plan.document.seq)) {
-            // Nothing holds the policy back, so it has derived a plan. But no recent plan is in the log.
-            judged(
-                Verdict::Uncertified,
-                super::plan::awaits_certificate("it is derived in every cycle, but never logged"),
-            )
-        } else {
+            return judged(verdict, holds::obstacle(why, self.policy, action));
+        }
+        // A dead end, such as a pool at its `max`, outlasts the planner's cooldowns and budgets.
+        if let Some(obstacle) = self.dead_end(action) {
+            return judged(Verdict::Unanswered, obstacle);
+        }
+        if let Some(why) = planner_hold {
+            let verdict =
+                if self.is_deliberate_pace(action, why) { Verdict::Held } else { holds::verdict(why) };
+            return judged(verdict, holds::obstacle(why, self.policy, action));
+        }
+
+        // Nothing holds the policy back, so it has derived a plan.
+        let is_logged = self.newest_plan().is_some_and(|plan| self.is_of_recent_cycle(plan.document.seq));
+        if is_logged {
             Judgement::new(Verdict::InProgress, None)
+        } else {
+            let obstacle = super::plan::awaits_certificate("it is derived in every cycle, but never logged");
+            judged(Verdict::Uncertified, obstacle)
         }
     }
 
-    /// Returns whether a veto is temporary, is deliberate, or leaves the symptom unanswered.
+    /// Classifies a veto of the policy's plan: `InProgress` if it ends by itself, `Held` if it needs no page
+    /// of its own, and `Unanswered` if a person must step in.
     fn verdict_on_veto(&self, action: &PolicyAction, veto: &Veto) -> Verdict {
         match veto {
             // The next sample ends this veto.

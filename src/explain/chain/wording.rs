@@ -17,7 +17,8 @@ use quorate_paging::Message;
 use quorate_types::{Quantity, SourceId, TargetId};
 
 impl ChainWalk<'_> {
-    /// Describes the symptom, and what the loop does about it.
+    /// Builds the text of a page about the policy's symptom: what is affected, what was measured, what the
+    /// loop does about it, and the next step.
     pub(super) fn word_symptom(&self, judgement: Option<&Judgement>) -> Message {
         let thing = self.thing();
         let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());

@@ -69,10 +69,11 @@ impl HistoryBuilder<'_> {
         entry
     }
 
-    /// Returns the name of the policy that made the target's newest plan or the one before it.
+    /// Returns the name of the policy that made the plan with this `digest`. Returns `None` unless that is
+    /// the target's newest plan or the one before it.
     fn policy_of_plan(&self, target: &TargetId, digest: Digest) -> Option<String> {
         let newest = self.state.newest_plan(target)?;
-        let age = if digest == newest.digest() {
+        let newer_plans = if digest == newest.digest() {
             0
         } else if digest == newest.document().prev {
             1
@@ -80,7 +81,7 @@ impl HistoryBuilder<'_> {
             return None;
         };
         let plans = &self.state.target(self.state.genesis().target_index(target)?)?.recent_plans;
-        Some(plans.iter().rev().nth(age)?.policy.clone())
+        Some(plans.iter().rev().nth(newer_plans)?.policy.clone())
     }
 
     /// Returns why a plan was withdrawn, unless a later plan in the same block has replaced it.
@@ -163,32 +164,34 @@ impl HistoryBuilder<'_> {
     }
 
     /// Adds the entry for a change that needs no other context than the newest evaluation.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the recorder handles or ignores the other changes")]
     pub(crate) fn add_change(&mut self, change: &FoldChange, evaluation: Option<&Evaluation>) {
-        if let FoldChange::PlanLogged(plan) = change {
-            self.add_plan(plan, evaluation);
-        } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
-            self.add_receipt(receipt);
-        } else if let FoldChange::EffectSettled { target, seq, plan, effect } = change {
-            self.add_effect(target, *seq, *plan, *effect);
-        } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
-            self.add_request(request);
-        } else if let FoldChange::Target { target, fact } = change {
-            self.add_target_update(target, fact);
-        } else if let FoldChange::EpochEnded(next) = change {
-            let committee = next.committee();
-            let protocol = next.root().protocol;
-            let protocol_note = if protocol == Protocol::default() {
-                String::new()
-            } else {
-                format!(", using {}", protocol.name())
-            };
-            let what = format!(
-                "started epoch {} with {}{}",
-                committee.epoch(),
-                format_count(committee.size().replicas(), "replica"),
-                protocol_note
-            );
-            self.add(HistoryKind::Epoch, "the owners", &what).why = Some("they signed a new root".to_owned());
+        match change {
+            FoldChange::PlanLogged(plan) => self.add_plan(plan, evaluation),
+            FoldChange::ReceiptLogged { receipt, .. } => self.add_receipt(receipt),
+            FoldChange::EffectSettled { target, seq, plan, effect } => {
+                self.add_effect(target, *seq, *plan, *effect);
+            }
+            FoldChange::OperatorRequestLogged { request, .. } => self.add_request(request),
+            FoldChange::Target { target, fact } => self.add_target_update(target, fact),
+            FoldChange::EpochEnded(next) => {
+                let committee = next.committee();
+                let protocol = next.root().protocol;
+                let protocol_note = if protocol == Protocol::default() {
+                    String::new()
+                } else {
+                    format!(", using {}", protocol.name())
+                };
+                let what = format!(
+                    "started epoch {} with {}{}",
+                    committee.epoch(),
+                    format_count(committee.size().replicas(), "replica"),
+                    protocol_note
+                );
+                self.add(HistoryKind::Epoch, "the owners", &what).why =
+                    Some("they signed a new root".to_owned());
+            }
+            _ => {}
         }
     }
 
@@ -296,6 +299,7 @@ impl HistoryBuilder<'_> {
         }
     }
 
+    /// Adds the history entry for an operator's request, with the targets that it affects and its reason.
     fn add_request(&mut self, request: &VerifiedOperatorRequest) {
         let operator = request.operator();
         let action = &request.request().request;
@@ -347,8 +351,11 @@ impl HistoryBuilder<'_> {
                 (HistoryKind::Request, Vec::new())
             }
         };
-        let limit = scope.targets.as_ref().map(|_| format!("within the operator's scope: {scope}"));
-        let why = Vec::from_iter(action.reason().map(quote_reason).into_iter().chain(limit)).join("; ");
+        let mut notes = Vec::from_iter(action.reason().map(quote_reason));
+        if scope.targets.is_some() {
+            notes.push(format!("within the operator's scope: {scope}"));
+        }
+        let why = notes.join("; ");
         let entry = self.add(kind, &who, &action.to_string());
         entry.targets = targets;
         if !why.is_empty() {
@@ -453,23 +460,30 @@ impl HistoryBuilder<'_> {
         entry
     }
 
-    /// Adds a batch of members. `before` is the configuration that it replaced.
+    /// Adds the entry for targets that patterns have added or retired. `before` is the configuration until
+    /// then.
     pub(crate) fn add_member_change(&mut self, change: &PolicyChange, before: &Genesis) {
         // A changed target that existed before has been retired. Any other is new.
         let (retired, added): (Vec<_>, Vec<_>) =
             change.targets.iter().partition(|id| before.target(id).is_some());
-        let parts =
-            [("added", added), ("retired", retired)].into_iter().filter(|(_, names)| !names.is_empty());
-        let what =
-            Vec::from_iter(parts.map(|(verb, names)| format!("{verb} {}", format_truncated_names(names))))
-                .join("; ");
+        let mut parts = Vec::new();
+        if !added.is_empty() {
+            parts.push(format!("added {}", format_truncated_names(added)));
+        }
+        if !retired.is_empty() {
+            parts.push(format!("retired {}", format_truncated_names(retired)));
+        }
+        let what = parts.join("; ");
         let entry = self.add(HistoryKind::PolicyChange, "patterns", &what);
         entry.why = Some("the agent's list of its engine's objects has changed".to_owned());
         entry.targets = change.targets.iter().map(ToString::to_string).collect();
     }
 
-    /// Adds a policy change. `completing` is the request that supplied the last signature, and `before` is the
-    /// configuration that the change replaced.
+    /// Adds the entry for a policy change, with its signers, the changed policies and their targets. It names
+    /// two digests: that of the change that operators signed, and that of the resulting policies.
+    ///
+    /// `completing` is the request that supplied the last signature, and `before` is the configuration until
+    /// then.
     pub(crate) fn add_policy_change(
         &mut self,
         change: &PolicyChange,
@@ -505,8 +519,11 @@ impl HistoryBuilder<'_> {
         entry.policies = old_or_changed.union(&new_or_changed).cloned().collect();
         // The entry lists every target that a changed policy acted on before, or acts on now. `ran` has the
         // earlier instances, which are named `template@target`.
-        let is_changed =
-            |policy: &&Policy| entry.policies.iter().any(|name| policy.name.split('@').next() == Some(name));
+        let is_changed = |policy: &&Policy| {
+            let declared_name =
+                policy.name.split_once('@').map_or(policy.name.as_str(), |(template, _)| template);
+            entry.policies.iter().any(|name| name == declared_name)
+        };
         let acted_on = change
             .ran
             .iter()

@@ -30,7 +30,9 @@ struct Burst {
 }
 
 impl PossibleBursts {
-    /// Records new possible bursts, cancels the pages that are no longer needed, and drops the expired ones.
+    /// Updates the pages for possible bursts. A new counter's large first value may be a burst of events on
+    /// which a policy should have acted. This schedules a page for each policy that cannot rule that out,
+    /// cancels the pages that are no longer needed, and drops the expired ones.
     pub(super) fn update(
         &mut self,
         recorder: &DecisionRecorder,
@@ -42,7 +44,10 @@ impl PossibleBursts {
         for (series, _, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
             for policy in recorder.policies_undecided_by(cycle, series, catalog) {
                 // Keep a page that is still needed, and never reopen a cancelled one for the same burst.
-                if self.by_policy.get(policy).is_some_and(|known| known.fault.is_some() || known.at >= *at) {
+                let known = self.by_policy.get(policy);
+                let has_page = known.is_some_and(|known| known.fault.is_some());
+                let is_same_or_older_burst = known.is_some_and(|known| known.at >= *at);
+                if has_page || is_same_or_older_burst {
                     continue;
                 }
                 let burst = Burst {
@@ -63,7 +68,8 @@ impl PossibleBursts {
                 burst.pages_from = review.now.plus(review.parameters.longest_hold);
             }
             // A burst has no recovery, so its page ends after a fixed time.
-            review.now < burst.pages_from.plus(review.page_after)
+            let page_duration = review.page_after;
+            review.now < burst.pages_from.plus(page_duration)
         });
     }
 

@@ -11,25 +11,27 @@ use quorate_documents::{pattern::split_halt_name, policy::split_instance_name};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::TargetId;
 
-/// Makes the cap the cause of the symptoms that page, and returns the faults of the caps.
+/// Merges the pages of each template that has paused as many targets as it may (its "cap"), by making the cap
+/// the cause of its paging symptoms. Returns one fault for each such template.
 pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fault> {
     let mut caps = BTreeMap::from_iter(shared_caps(cycle));
     let paging = tracker.paging_symptoms().map(|fault| fault.problem.subject.name());
     caps.extend(reached_caps(cycle.state(), paging));
-    let mut causes = BTreeMap::new();
+    let mut text_by_template = BTreeMap::new();
     for fault in tracker.paging_symptoms() {
         let Some((template, _)) = split_instance_name(fault.problem.subject.name()) else { continue };
-        // A symptom with a cause has joined the cap's page earlier, and stays in it after the cap is left.
-        if caps.contains_key(template) || !fault.causes.is_empty() {
+        // A symptom that has joined the cap's page stays in it, even once the template is below its cap.
+        let has_joined = !fault.causes.is_empty();
+        if caps.contains_key(template) || has_joined {
             let left_over = "it is below its cap again, but some of the targets still need a person";
-            causes.insert(template.to_owned(), left_over.to_owned());
+            text_by_template.insert(template.to_owned(), left_over.to_owned());
             fault.causes = vec![ProblemKind::PauseCap.about(Subject::Policy(template.to_owned()))];
         }
     }
     // A cap that is still reached overwrites the text above.
-    causes.extend(caps);
+    text_by_template.extend(caps);
     let fault = |(template, cause)| Fault::new(ProblemKind::PauseCap, Subject::Policy(template), cause);
-    causes.into_iter().map(fault).collect()
+    text_by_template.into_iter().map(fault).collect()
 }
 
 /// Iterates over the templates that other authors' pauses hold back, with the cause.
@@ -43,12 +45,15 @@ fn shared_caps(cycle: &Cycle) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// Returns the templates that are at their cap, with the cause. Targets that page count too, because their pauses are
-/// logged a moment later, and one outage must not page for each of them until then.
+/// Returns each template that has paused as many targets as it may (its "cap"), with a text for its page.
+///
+/// `paging` has the names of the policies whose symptoms page. Their targets count as paused, because those
+/// pauses are logged a moment later, and one outage must not page for each of them until then.
 fn reached_caps<'a>(
     state: &ReplicatedState,
     paging: impl Iterator<Item = &'a str>,
 ) -> BTreeMap<String, String> {
+    // Keyed like the quotas, by `halt_name`, from which `split_halt_name` recovers the template.
     let mut paging_counts = BTreeMap::<String, usize>::new();
     for (template, target) in paging.filter_map(split_instance_name) {
         if let Some(target) = TargetId::new(target).ok().and_then(|id| state.genesis().target(&id)) {
@@ -57,7 +62,9 @@ fn reached_caps<'a>(
     }
     let mut caps = BTreeMap::new();
     for (name, quota) in state.pause_quotas() {
-        let affected = quota.held.max(paging_counts.get(&name).copied().unwrap_or(0));
+        let paused_count = quota.held;
+        let paging_count = paging_counts.get(&name).copied().unwrap_or(0);
+        let affected = paused_count.max(paging_count);
         // A cap that allows every target to be paused holds nothing back.
         if affected >= quota.cap && quota.cap < quota.targets {
             let cause = format!(

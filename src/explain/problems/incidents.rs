@@ -100,8 +100,9 @@ struct OpenPages {
     opened_at: BTreeMap<String, UnixMillis>,
 }
 
-/// Removes a fault from its page if the page's cause has gone, and the fault has outlasted it or got worse.
-/// Returns the pages of the other faults.
+/// Detaches faults from a shared page whose cause is no longer `listed`, so that they get their own page. A
+/// fault is detached once it has outlasted the cause by `page_after`, or another fault of its incident starts
+/// to page. All faults of one policy are one incident. Returns the pages that stay open.
 fn release_independent_faults(
     tracker: &mut Tracker,
     listed: &BTreeMap<ProblemKey, &Problem>,
@@ -116,8 +117,12 @@ fn release_independent_faults(
     for entry in tracker.entries.values_mut().filter(|entry| entry.health.is_paging()) {
         let Some(page) = &mut entry.page else { continue };
         let incident = incident_key(&entry.fault.problem);
-        let has_cause = page.key() == incident || listed.contains_key(&page.cause.key());
-        page.absent_since = if has_cause { None } else { page.absent_since.or(Some(now)) };
+        let is_own_page = page.key() == incident;
+        if is_own_page || listed.contains_key(&page.cause.key()) {
+            page.absent_since = None;
+        } else if page.absent_since.is_none() {
+            page.absent_since = Some(now); // The cause has just gone.
+        }
         // A new fault in this incident cannot be a consequence of a cause that has gone.
         let has_worsened = incidents_with_new_faults.contains(&incident);
         let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
@@ -132,7 +137,9 @@ fn release_independent_faults(
     open_pages
 }
 
-/// Gives each paging fault without a page that of its incident, that of its root cause, or a new one.
+/// Assigns a page to each paging fault that has none. It joins the page of its own incident (all faults of
+/// one policy are one incident) if there is one, or else that of its root cause. Otherwise it gets a new
+/// page.
 fn assign_pages(
     tracker: &mut Tracker,
     listed: &BTreeMap<ProblemKey, &Problem>,
@@ -141,15 +148,19 @@ fn assign_pages(
 ) {
     let OpenPages { mut by_incident, opened_at } = open_pages;
     // An older page may have been acknowledged, and would hide the new fault.
-    let may_join =
-        |cause: &&Problem| opened_at.get(&incident_key(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME);
+    let is_too_old_to_join = |cause: &Problem| {
+        opened_at.get(&incident_key(cause)).is_some_and(|at| now.since(*at) >= JOINING_TIME)
+    };
     let new_faults =
         tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging() && entry.page.is_none());
     for (key, entry) in new_faults {
         let problem = &entry.fault.problem;
         let page = by_incident.entry(incident_key(problem)).or_insert_with(|| {
             let root = if listed.contains_key(key) { root_cause(key, listed) } else { None };
-            let cause = root.map(|root| listed[root]).filter(may_join).unwrap_or(problem);
+            let cause = match root.map(|root| listed[root]) {
+                Some(root) if !is_too_old_to_join(root) => root,
+                Some(_) | None => problem,
+            };
             let opened = opened_at.get(&incident_key(cause)).copied().unwrap_or(now);
             Membership { cause: cause.clone(), opened, absent_since: None }
         });
@@ -158,23 +169,30 @@ fn assign_pages(
     }
 }
 
-/// Builds the page about `cause`. Its message describes one member, and lists the others as related.
+/// Builds the page with this `key`, which is about `cause` and covers the faults in `members`. Its message
+/// describes one of them (the lead) or the cause, and lists the others as related.
 fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
     let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
+    // A member that `is_restored` comes from a backup, and has not been seen since. It is described only if
+    // all members are like that.
     let is_confirmed = members.iter().any(|entry| !entry.is_restored);
-    // Once a member is confirmed, the message omits those that only a restored backup shows.
     let described = Vec::from_iter(members.iter().filter(|entry| !is_confirmed || !entry.is_restored));
     let cause_position = described.iter().position(|entry| incident_key(&entry.fault.problem) == key);
-    // The message is that of the cause itself, or else of the only member.
-    let lead = if described.len() == 1 { Some(0) } else { cause_position };
-    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| message_of(described[lead]));
-    // The message describes a consequence, so the cause must be named separately.
-    if cause_position.is_none() && lead.is_some() {
+    let lead_position = if described.len() == 1 { Some(0) } else { cause_position };
+    let mut message = match lead_position {
+        Some(position) => message_of(described[position]),
+        None => describe(cause, genesis),
+    };
+    let describes_consequence = lead_position.is_some() && cause_position.is_none();
+    if describes_consequence {
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
     }
-    let others = described.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
-    let others = others.filter(|(_, entry)| !entry.health.is_recovering());
-    for title in others.take(MAX_RELATED).map(|(_, entry)| message_of(entry).title) {
+    let related = described
+        .iter()
+        .enumerate()
+        .filter(|(position, entry)| Some(*position) != lead_position && !entry.health.is_recovering());
+    for (_, entry) in related.take(MAX_RELATED) {
+        let title = message_of(entry).title;
         if title != message.title {
             message.related.push(title);
         }

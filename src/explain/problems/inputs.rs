@@ -95,9 +95,9 @@ impl ArrivalBounds {
 }
 
 impl JobBalance {
-    /// Returns the balance after the window `now`. It tracks how many jobs can finish without an arrival, and
-    /// how many can start without a completion. A negative number proves that the missing counter should have
-    /// risen.
+    /// Returns an autoscaler's job balance after the window `now`. While its counter of arrivals or
+    /// completions is missing, the balance tracks how many jobs can finish without an arrival, and how many
+    /// can start without a completion. A negative number proves that the missing counter should have risen.
     fn after(before: Option<Self>, now: JobCounts) -> Self {
         // Policies can be reviewed several times in one window, which must count only once.
         if let Some(before) = before
@@ -106,7 +106,9 @@ impl JobBalance {
             return before;
         }
 
-        let is_idle = now.completed <= Some(Quantity::ZERO) && now.waiting == Quantity::ZERO;
+        let has_completions = now.completed.is_some_and(|completed| completed > Quantity::ZERO);
+        let is_idle = !has_completions && now.waiting == Quantity::ZERO;
+        // `idle_for`, `missing_for` and `unchanged_for` count consecutive windows.
         let idle_for = match before {
             Some(before) if is_idle => before.idle_for.saturating_add(1),
             Some(_) | None => 0,
@@ -115,12 +117,18 @@ impl JobBalance {
             Some(before) if before.without_arrivals.is_some() => before.missing_for.saturating_add(1),
             Some(_) | None => 0,
         };
-        // The bounds are reset while the backlog's gauge may still lag, and after a long idle period.
-        let keeps_bounds = idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS;
-        let without_arrivals = match before.and_then(|before| before.without_arrivals) {
-            _ if now.arrived.is_some() => None,
-            Some(bounds) if keeps_bounds => Some(bounds.after(now)),
-            Some(_) | None => Some(ArrivalBounds::starting_at(now)),
+        // The backlog's gauge can show the last arrivals later than their counter did.
+        let gauge_may_lag = missing_for < GAUGE_LAG_WINDOWS;
+        let is_long_idle = idle_for >= IMBALANCE_WINDOWS;
+        let without_arrivals = if now.arrived.is_some() {
+            None
+        } else if let Some(bounds) = before.and_then(|before| before.without_arrivals)
+            && !gauge_may_lag
+            && !is_long_idle
+        {
+            Some(bounds.after(now))
+        } else {
+            Some(ArrivalBounds::starting_at(now))
         };
 
         // A deficit that has stopped growing was a one-off, such as a purge, so the count starts again.
@@ -194,7 +202,10 @@ impl InputActivity {
         self.sources.iter().filter(|(_, run)| run.is_steady).map(|(source, _)| source)
     }
 
-    /// Records how many points of each source have been accepted, including those that no policy reads.
+    /// Records each source's total of accepted points, including those that no policy reads, and derives its
+    /// state. A source is "paused" after `longest_pause` without an export. A periodic source becomes
+    /// "steady", so that its silence counts as a loss, once it has exported for `steady_after` without a
+    /// pause.
     pub(super) fn record_sources<'a>(
         &mut self,
         counts: impl Iterator<Item = (&'a SourceId, u64)>,
@@ -203,7 +214,7 @@ impl InputActivity {
         durations: Durations,
     ) {
         for (source, accepted) in counts.filter(|(_, accepted)| *accepted > 0) {
-            let first = SourceRun {
+            let new_run = SourceRun {
                 accepted,
                 started: now.elapsed,
                 last: now,
@@ -218,10 +229,10 @@ impl InputActivity {
                     let started = if run.is_paused { now.elapsed } else { run.started };
                     let has_run_long = time_between(started, now.elapsed) >= durations.steady_after;
                     let is_steady = run.is_steady || (is_periodic(source) && has_run_long);
-                    *run = SourceRun { started, is_steady, previous: run.last.wall, ..first };
+                    *run = SourceRun { started, is_steady, previous: run.last.wall, ..new_run };
                 }
                 None if has_capacity => {
-                    self.sources.insert(source.clone(), first);
+                    self.sources.insert(source.clone(), new_run);
                 }
                 Some(_) | None => {}
             }
@@ -229,7 +240,7 @@ impl InputActivity {
         for run in self.sources.values_mut() {
             run.is_paused = time_between(run.last.elapsed, now.elapsed) > durations.longest_pause;
         }
-        // By then, every live source has exported at least once.
+        // After observing for this long, every live source has exported, so the list of sources is complete.
         self.is_complete = durations.observed > durations.longest_pause;
     }
 
@@ -285,8 +296,11 @@ impl InputActivity {
         period: Range<UnixMillis>,
     ) -> bool {
         let sources = self.sources_of(input, Some(catalog));
-        sources.iter().any(|(source, _)| catalog.is_periodic(source))
-            && sources.iter().all(|(_, run)| run.previous < period.start && !period.contains(&run.last.wall))
+        // Only the last two exports are stored. If the earlier one is too recent, it may lie in the period.
+        let may_have_exported =
+            |run: &SourceRun| run.previous >= period.start || period.contains(&run.last.wall);
+        let is_periodic = sources.iter().any(|(source, _)| catalog.is_periodic(source));
+        is_periodic && !sources.iter().any(|(_, run)| may_have_exported(run))
     }
 
     /// Records the policies whose readings show a symptom that gaps keep from their detector.

@@ -3,8 +3,8 @@
 //! Invariant: a page that was open then is open afterwards.
 
 use super::{Fault, PagingMemory, ProblemKind, Subject, tracker::Observation};
-use quorate_paging::{Health, Input};
-use quorate_types::{Millis, SourceId, UnixMillis};
+use quorate_paging::Health;
+use quorate_types::{SourceId, UnixMillis};
 
 impl PagingMemory {
     /// Rebuilds the memory from the files of release 0.3.0. `read` returns the text of a file in the data
@@ -15,7 +15,8 @@ impl PagingMemory {
         memory.steady_sources =
             read("steady-sources").lines().filter_map(|name| SourceId::new(name).ok()).collect();
         // The listed pages were open, so they page again without a delay.
-        let bad = Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) };
+        let bad = super::policies::PAGE_NOW;
+        // Each file lists the policies that had an open page of one kind, one name per line.
         for (file, kind, cause) in [
             (
                 "unconfirmed-pages",

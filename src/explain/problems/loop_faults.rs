@@ -42,7 +42,9 @@ impl Progress {
             own_causes.filter(|key| matches!(key.kind, ProblemKind::WrongClock | ProblemKind::NotSigning));
         let stall = self.stall(state, now).map(|stall| stall.caused_by(own_causes));
         // The stall goes first: only the first fault with a key keeps its start time when they are merged.
-        faults.splice(..0, stall);
+        if let Some(stall) = stall {
+            faults.insert(0, stall);
+        }
         // If this replica's own clock is wrong, the difference does not show that the agreed time is.
         if !has_wrong_clock
             && let Some(agreed) = state.now()

@@ -23,7 +23,9 @@ pub struct MergedProblem {
 /// One replica's name and its version of a problem.
 type Version<'a> = (&'a str, &'a Problem);
 
-/// Merges the lists of the named replicas. The committee tolerates `max_faults` faulty ones.
+/// Merges the problem lists of the named replicas into one. A problem is listed if enough replicas report it,
+/// or if only its own replica can observe it. Other serious claims are summarized in one problem for each
+/// replica that made them. The committee tolerates `max_faults` (f) faulty replicas.
 #[must_use]
 pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProblem> {
     // f + 1 reports include a correct replica's. If few replicas answer, fewer reports are enough, so that
@@ -35,6 +37,7 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
         // Only a replica itself can observe these problems, so they need no confirmation.
         let is_own =
             |problem: &&Problem| problem.kind.is_local() && matches!(problem.subject, Subject::Replica(_));
+        // The map keeps one problem of each kind.
         let own = BTreeMap::from_iter(problems.iter().filter(is_own).map(|problem| (problem.kind, problem)));
         merged.extend(
             own.values()
@@ -98,7 +101,7 @@ fn combine(versions: &[Version<'_>], needed: usize) -> Problem {
     let mut problem = Problem::new(first.kind, first.subject.clone(), "");
     let mut severities: Vec<Severity> = versions.iter().map(|(_, version)| version.severity).collect();
     severities.sort_unstable();
-    // This is the most urgent severity that at least `needed` versions reach.
+    // The most urgent sorts first, so this is the most urgent severity that at least `needed` versions reach.
     problem.severity = severities[needed - 1];
     let mut times = Vec::from_iter(versions.iter().filter_map(|(_, version)| version.since_ms));
     times.sort_unstable();

@@ -26,7 +26,8 @@ const SERIES_LIFETIME: Millis = Millis::from_secs(600);
 /// The targets that are missing for received series, by the `for_each` pattern that would cover them.
 pub(super) type MissingTargets = BTreeMap<String, BTreeSet<TargetId>>;
 
-/// Returns the faults that the agents' lists show.
+/// Returns the faults that keep a pattern from covering all its engine's objects: no agent lists them, the
+/// list has an error, or it skips some objects.
 pub(super) fn pattern_faults(state: &ReplicatedState) -> Vec<Fault> {
     let Some(now) = state.now() else { return Vec::new() };
     let mut faults = Vec::new();
@@ -71,7 +72,9 @@ pub(super) fn missing_target_faults(missing: &MissingTargets) -> impl Iterator<I
     })
 }
 
-/// Returns the names that a template covers and has series for, but that are not targets.
+/// Finds pipelines that send metrics and match a template's `for_each` glob, but are not targets, so that
+/// nothing protects them. `unselected` has the series that no policy reads. Returns the missing target IDs by
+/// glob.
 pub(super) fn find_missing_targets(
     unselected: &[UnselectedSeries],
     state: &ReplicatedState,
@@ -87,7 +90,7 @@ pub(super) fn find_missing_targets(
     let keys = Vec::from_iter(recent.map(UnselectedSeries::key));
     for template in genesis.templates().iter().map(|template| &template.policy) {
         let Some(names) = &template.for_each else { continue };
-        // Only the listed pipelines are safe to rerun, and no pattern can cover the others.
+        // A retry template is limited to chosen pipelines on purpose, because others may be unsafe to rerun.
         if template.action.as_ref().is_some_and(|action| action.change == ActionKind::Retry) {
             continue;
         }
@@ -113,9 +116,11 @@ fn is_accounted_for(id: &TargetId, state: &ReplicatedState) -> bool {
     is_excepted || state.inventory().was_retired(id)
 }
 
-/// Returns the name of the target for which a template's selector would match this series. `glob` is the template's
-/// `for_each`.
+/// Returns the target for which a template's selector would match the series `key`, or `None` if there is
+/// none. For example, the selector `dag_id={target.name}`, the series `dag_id=etl` and the template's
+/// `for_each` glob `airflow/dag/*` give `airflow/dag/etl`.
 fn implied_target(selector: &Selector, key: &SeriesKey, glob: &str) -> Option<TargetId> {
+    // `match_text` stores the text that each placeholder matched, and returns `None` on a mismatch.
     let mut placeholders = BTreeMap::new();
     match_text(&selector.name, &key.name, &mut placeholders)?;
     if selector.source.as_ref().is_some_and(|source| *source != key.source) {
@@ -136,10 +141,12 @@ fn implied_target(selector: &Selector, key: &SeriesKey, glob: &str) -> Option<Ta
     let namespace = placeholders.remove("namespace");
     let name = placeholders.into_values().next()?;
     let fixed_prefix = glob.split('*').next()?;
-    match (namespace, fixed_prefix.rsplit_once('/')) {
-        (Some(namespace), _) => Some(object_target_id(base_of(glob), &[namespace, name])),
-        (None, Some((base, _))) => Some(object_target_id(base, &[name])),
-        (None, None) => TargetId::new(name).ok(),
+    if let Some(namespace) = namespace {
+        return Some(object_target_id(base_of(glob), &[namespace, name]));
+    }
+    match fixed_prefix.rsplit_once('/') {
+        Some((base, _)) => Some(object_target_id(base, &[name])),
+        None => TargetId::new(name).ok(),
     }
 }
 
@@ -154,7 +161,8 @@ fn match_text<'a>(template: &'a str, text: &str, values: &mut BTreeMap<&'a str, 
     Some(())
 }
 
-/// Drops the faults of members that their engine no longer has, and delays the fault of an unreadable member.
+/// Drops the faults of pattern members whose objects were deleted in their engine. It also delays the fault
+/// of an unreadable member, until its agent's next list of objects can show whether it was deleted.
 pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &ReplicatedState) {
     if state.genesis().patterns().is_empty() {
         return;

@@ -12,7 +12,11 @@ use quorate_types::{Millis, UnixMillis};
 /// The number of windows for which data must be missing to be listed, or back to count. A restart loses up to two.
 const BRIEF_WINDOWS: u64 = 3;
 
+/// The input that leaves a [`Health`] as it is.
 const NO_NEWS: Input = Input::Unknown { page_after: None };
+
+/// The input that starts a page without a delay.
+pub(super) const PAGE_NOW: Input = Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) };
 
 /// The time and the settings of one review of the policies.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +34,8 @@ impl Review<'_> {
         self.uptime > self.parameters.longest_hold.times(2)
     }
 
-    /// Returns the input for a good reading, with how long it must stay good to count as a recovery.
+    /// Returns the health input for a good reading, with how long readings must stay good to count as a
+    /// recovery. `longest_hold` is how long a sample's value is carried forward without a new one.
     fn good(self, policy: &PolicyReview<'_>) -> Input {
         let Parameters { longest_hold, window, .. } = *self.parameters;
         // A new process may not have received every sender's export yet.
@@ -40,22 +45,25 @@ impl Review<'_> {
             // One sample is carried for `longest_hold`, and must not end a page by itself.
             Input::Good { lasts: longest_hold.plus(window) }
         } else {
+            // Wait for the sender's next export, but no longer than it takes to start a page.
             Input::Good { lasts: longest_export_interval(longest_hold).min(self.page_after) }
         }
     }
 
-    /// Returns the next state of a policy's readings, in which `Paging` means that they show the symptom.
-    /// Unlike the detector's state, it outlasts gaps.
+    /// Returns the next state of a policy's readings, given what the newest window shows. Here `Paging` only
+    /// means that the readings have shown the symptom for long enough. Unlike the detector's state, this one
+    /// outlasts gaps in the data.
     pub(super) fn readings_after(self, before: Health, evidence: Evidence) -> Health {
         let input = match evidence {
             Evidence::Found { age } => Input::Bad { age, page_after: Some(Millis::ZERO) },
             Evidence::Pending { hold, is_sparse } => {
-                // Two slow events with nothing in between are no lasting symptom.
+                // The detector should report the symptom after `hold`. If it has not done so `longest_hold`
+                // later, gaps keep restarting it, and the readings count as showing the symptom.
+                let detector_deadline = hold.plus(self.parameters.longest_hold);
+                // A sparse histogram gets longer: two slow events with nothing between are no lasting
+                // symptom.
                 let margin = if is_sparse { self.page_after } else { Millis::ZERO };
-                Input::Bad {
-                    age: Millis::ZERO,
-                    page_after: Some(hold.plus(self.parameters.longest_hold).plus(margin)),
-                }
+                Input::Bad { age: Millis::ZERO, page_after: Some(detector_deadline.plus(margin)) }
             }
             // A value between the two thresholds does not end a symptom, and neither does a short idle
             // period.
@@ -78,10 +86,12 @@ impl Review<'_> {
         }
     }
 
-    /// Returns the input for a symptom that is over. A sum over a period also falls when its source has stopped.
+    /// Returns the health input for a symptom that seems to be over. A sum over a period also falls when its
+    /// source stops, so it counts as a recovery only while the source keeps sending.
     fn recovered(self, policy: &PolicyReview<'_>) -> Input {
         let good = self.good(policy);
-        if !policy.is_sum() || good == NO_NEWS {
+        let is_too_early_to_judge = good == NO_NEWS;
+        if !policy.is_sum() || is_too_early_to_judge {
             good
         } else if policy.has_silent_source() {
             NO_NEWS
@@ -91,27 +101,31 @@ impl Review<'_> {
         }
     }
 
-    /// Judges the page that a policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
+    /// Returns whether the page for a policy's own symptom should be open. It is while the readings show the
+    /// symptom, or while the policy keeps its target paused. `readings.is_paging()` means that they have
+    /// shown it for long enough.
     pub(super) fn symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Observation {
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
-        match policy.pause() {
-            _ if !policy.would_page() => Observation::gone(Ending::Removed),
-            // A person has stopped the target, or has paused it and no symptom remains, so no page is needed.
-            Pause::ByPerson { has_taken_over } if has_taken_over || !is_shown => {
-                Observation::gone(Ending::Paused)
-            }
-            pause if is_shown || pause == Pause::ByPolicy => {
-                let input = Input::Bad { age: self.age(readings), page_after: Some(Millis::ZERO) };
-                Observation::of(input, policy.symptom_fault())
-            }
-            Pause::None | Pause::ByPolicy | Pause::ByPerson { .. } => {
-                self.without_symptom(policy, readings).into()
-            }
+        let pause = policy.pause();
+        if !policy.would_page() {
+            return Observation::gone(Ending::Removed);
         }
+        // A person has stopped the target, or has paused it and no symptom remains, so no page is needed.
+        if let Pause::ByPerson { has_taken_over } = pause
+            && (has_taken_over || !is_shown)
+        {
+            return Observation::gone(Ending::Paused);
+        }
+        if is_shown || pause == Pause::ByPolicy {
+            let page_now = Input::Bad { age: self.age(readings), page_after: Some(Millis::ZERO) };
+            return Observation::of(page_now, policy.symptom_fault());
+        }
+        self.without_symptom(policy, readings).into()
     }
 
-    /// Judges whether the loop can do nothing more about a symptom. `readings` is the state of the symptom,
-    /// `before` is the previous result, and `was_blind` is whether the policy lacked data until now.
+    /// Returns whether the "unanswered" page should be open, which means that the loop can do nothing more
+    /// about a symptom. `readings` is the state of the symptom, `before` is the previous state of this page,
+    /// and `was_blind` is whether the policy lacked data until now.
     pub(super) fn answer(
         self,
         policy: &PolicyReview<'_>,
@@ -126,14 +140,7 @@ impl Review<'_> {
             return Observation::gone(ending);
         }
         let verdict = policy.verdict();
-        // A young symptom gets the full delay. For an older one, a new obstacle gets a moment to clear. A
-        // spent limit gets none, and neither does an obstacle that missing data may have hidden.
-        let page_after = Some(match verdict {
-            _ if self.age(readings) < self.page_after => self.page_after,
-            Some(Verdict::Exhausted) => Millis::ZERO,
-            Some(Verdict::Unanswered) if was_blind => Millis::ZERO,
-            Some(_) | None => SETTLING_TIME.min(self.page_after),
-        });
+        let page_after = Some(self.unanswered_delay(verdict, self.age(readings), was_blind));
         let unanswered = || {
             let fault = policy.fault(ProblemKind::Unanswered).since(readings.since());
             Observation::of(Input::Bad { age: Millis::ZERO, page_after }, fault)
@@ -148,7 +155,7 @@ impl Review<'_> {
             // Another attempt does not end an open page. Only the end of the symptom does.
             Some(Verdict::InProgress) if before.is_paging() => unanswered(),
             Some(Verdict::InProgress) => Input::Good { lasts: Millis::ZERO }.into(),
-            // A hold starts no page, but is no recovery either.
+            // People have chosen not to act. That starts no page, but does not end an open one either.
             Some(Verdict::Held) if before.is_paging() => {
                 Input::Bad { age: Millis::ZERO, page_after: None }.into()
             }
@@ -165,41 +172,63 @@ impl Review<'_> {
         }
     }
 
-    /// Judges whether a policy that acts or pages has lost data that it once had.
+    /// Returns how long a symptom must stay unanswered before it pages. `was_blind` is whether the policy
+    /// lacked data until now.
+    fn unanswered_delay(self, verdict: Option<Verdict>, symptom_age: Millis, was_blind: bool) -> Millis {
+        if symptom_age < self.page_after {
+            return self.page_after;
+        }
+        // The symptom is already old enough to page.
+        match verdict {
+            // A used-up limit does not clear in a moment.
+            Some(Verdict::Exhausted) => Millis::ZERO,
+            // The missing data may have hidden this obstacle for a long time.
+            Some(Verdict::Unanswered) if was_blind => Millis::ZERO,
+            // Any other obstacle gets a moment to clear.
+            Some(_) | None => SETTLING_TIME.min(self.page_after),
+        }
+    }
+
+    /// Returns whether a policy's missing data should page, only be listed, or count as recovered. It pages
+    /// only if the policy would act on a symptom that the loss may hide. `before` is this page's previous
+    /// state.
     pub(super) fn data(self, policy: &PolicyReview<'_>, before: Health) -> Observation {
-        let brief = self.parameters.window.times(BRIEF_WINDOWS);
+        let brief_period = self.parameters.window.times(BRIEF_WINDOWS);
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
         else {
             let good = self.good(policy);
             // The data is back. An open page needs a lasting recovery, and a warning only a brief one.
-            return Observation::from(if before.is_paging() || good == NO_NEWS {
+            let is_too_early_to_judge = good == NO_NEWS;
+            return Observation::from(if before.is_paging() || is_too_early_to_judge {
                 good
             } else {
-                Input::Good { lasts: brief }
+                Input::Good { lasts: brief_period }
             });
         };
         // The fault is listed only after a gap that is longer than normal for this series.
         let usual_gap = if judgement.has_rare_samples {
             self.page_after
         } else if judgement.may_be_warming_up {
-            self.parameters.longest_hold.plus(brief)
+            self.parameters.longest_hold.plus(brief_period)
         } else {
-            brief
+            brief_period
         };
         let kind =
             if judgement.verdict == Verdict::NoData { ProblemKind::NoData } else { ProblemKind::PolicyBlind };
+        // After a temporary hold, such as a freeze, the policy acts again. Shadow mode or a stop ends the
+        // page.
+        let still_needs_data = || policy.would_respond() || (policy.is_held() && policy.release().is_none());
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             // A new process starts no page, because it may only lack the samples of its first minutes.
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
-        } else if before.is_paging()
-            && (policy.would_respond() || (policy.is_held() && policy.release().is_none()))
-        {
+        } else if before.is_paging() && still_needs_data() {
             // The data is still missing, so the open page continues.
             NO_NEWS
         } else {
             Input::Gone
         };
+        // The reason to report if this input ends an open page.
         let ending = policy.release().unwrap_or(Ending::Paused);
         Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
     }

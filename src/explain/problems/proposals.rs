@@ -9,7 +9,8 @@ use quorate_knowledge::{
     proposal::{NEVER_DUE, Proposal, ProposalState},
 };
 
-/// Iterates over the overdue rollbacks. No other problem would page for them. `dropped` has the agents' reasons, by target.
+/// Returns a fault for each temporary change from a proposal that should have been rolled back by now. No
+/// other problem would page for these. `dropped` has, by target, why its agent recently dropped a plan.
 pub(super) fn overdue_rollbacks(
     state: &ReplicatedState,
     dropped: &BTreeMap<String, String>,

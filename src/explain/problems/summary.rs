@@ -52,7 +52,8 @@ impl Problem {
     }
 }
 
-/// Returns the lines for these problems, the most urgent first.
+/// Returns one line for each root cause among `problems`, with its consequences as details, the most urgent
+/// first. Many root causes of the same kind share a line.
 pub fn summarize<'a>(
     problems: impl IntoIterator<Item = &'a Problem>,
     now: UnixMillis,
@@ -70,6 +71,7 @@ pub fn summarize<'a>(
     }
     let mut causes = Vec::from_iter(consequences.into_iter().map(|(key, consequences)| {
         let cause = by_key[key];
+        // A line is as urgent as its most urgent problem, which has the lowest `Severity`.
         let severity =
             consequences.iter().map(|problem| problem.severity).fold(cause.severity, Severity::min);
         RootCause { severity, problem: cause, consequences }
@@ -121,21 +123,8 @@ fn build_line<'a>(
     now: UnixMillis,
 ) -> ProblemLine<'a> {
     consequences.sort_by_key(|problem| (problem.severity, problem.kind));
-    let mut details = Vec::new();
-    for alike in consequences.chunk_by(|one, next| (one.severity, one.kind) == (next.severity, next.kind)) {
-        details.extend(alike.chunks(group_size(alike.len())).map(|group| group_headline(group, now)));
-    }
-    for cause in causes.iter().take(MAX_NAMED) {
-        // The headline of a single cause is already that of the line.
-        if causes.len() > 1 {
-            details.push(cause.headline(Some(now)));
-        }
-        details.extend_from_slice(&cause.details);
-    }
-    details.extend(consequences.iter().take(MIN_GROUPED).flat_map(|problem| &problem.details).cloned());
+    let details = line_details(&causes, &consequences, now);
     let headline = group_headline(&causes, now);
-    let mut seen = BTreeSet::new();
-    details.retain(|detail| seen.insert(detail.clone()));
     let first = causes[0];
     let next = if causes.iter().all(|cause| cause.next == first.next) {
         first.next.clone()
@@ -148,6 +137,31 @@ fn build_line<'a>(
         format!("for each of them: {}", first.kind.next_step("NAME"))
     };
     ProblemLine { severity, headline, details, next, problems: [causes, consequences].concat() }
+}
+
+/// Returns a line's details without duplicates: the headlines of the consequences, then the first few causes
+/// with their details, then the details of the first few consequences. `consequences` must be sorted.
+fn line_details(causes: &[&Problem], consequences: &[&Problem], now: UnixMillis) -> Vec<String> {
+    let mut details = Vec::new();
+    // Consequences of the same severity and kind share a headline if there are enough of them.
+    for alike in consequences.chunk_by(|one, next| (one.severity, one.kind) == (next.severity, next.kind)) {
+        for group in alike.chunks(group_size(alike.len())) {
+            details.push(group_headline(group, now));
+        }
+    }
+    for cause in causes.iter().take(MAX_NAMED) {
+        // The headline of a single cause is already that of the line.
+        if causes.len() > 1 {
+            details.push(cause.headline(Some(now)));
+        }
+        details.extend_from_slice(&cause.details);
+    }
+    for consequence in consequences.iter().take(MIN_GROUPED) {
+        details.extend_from_slice(&consequence.details);
+    }
+    let mut seen = BTreeSet::new();
+    details.retain(|detail| seen.insert(detail.clone()));
+    details
 }
 
 /// Returns the headline of one problem, or of several of one kind.

@@ -80,8 +80,9 @@ impl Tracker {
         self.entries.get(key).map_or(Health::Healthy, |entry| entry.health)
     }
 
-    /// Updates the health of `key` from an observation, and returns the fault to list if that does not page.
-    /// `is_fresh` is whether this process has enough data of its own to confirm a page from a backup.
+    /// Updates the health of `key` from an observation. Returns a fault that should be listed without paging,
+    /// or `None` if there is no fault or it pages. `is_fresh` is whether this process has enough data of its
+    /// own to confirm a page that was restored from a backup.
     pub(super) fn observe(
         &mut self,
         key: &ProblemKey,
@@ -104,34 +105,38 @@ impl Tracker {
         }
         // Only a bad input replaces the stored description.
         let is_bad = matches!(input, Input::Bad { .. });
-        let fault = if is_bad { fault } else { None };
-        match (self.entries.get_mut(key), fault) {
-            (Some(entry), Some(mut fault)) => {
-                if entry.is_restored && is_fresh {
-                    entry.is_restored = false;
-                    self.has_changed = true;
-                }
-                self.has_changed |= entry.fault.words.title != fault.words.title;
-                entry.health = health;
-                // The fault keeps its first start time, and a symptom stays in the cap's page that it has
-                // joined.
-                fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
-                if key.kind == ProblemKind::Symptom {
-                    fault.causes = std::mem::take(&mut entry.fault.causes);
-                }
-                entry.fault = fault;
-            }
-            (Some(entry), None) => entry.health = health,
-            (None, Some(mut fault)) => {
-                fault.problem.since_ms = fault.problem.since_ms.or(health.since());
-                self.entries.insert(key.clone(), Tracked { health, fault, page: None, is_restored: false });
-            }
-            (None, None) => {}
+        if is_bad && let Some(fault) = fault {
+            self.store(key, health, fault, is_fresh);
+        } else if let Some(entry) = self.entries.get_mut(key) {
+            entry.health = health;
         }
         if !is_bad || health.is_paging() {
             return None;
         }
         self.entries.get(key).map(|entry| entry.fault.clone())
+    }
+
+    /// Stores the health and the newest description of a fault. `is_fresh` is whether this observation
+    /// confirms an entry that was restored from a backup.
+    fn store(&mut self, key: &ProblemKey, health: Health, mut fault: Fault, is_fresh: bool) {
+        let Some(entry) = self.entries.get_mut(key) else {
+            fault.problem.since_ms = fault.problem.since_ms.or(health.since());
+            self.entries.insert(key.clone(), Tracked { health, fault, page: None, is_restored: false });
+            return;
+        };
+        if entry.is_restored && is_fresh {
+            entry.is_restored = false;
+            self.has_changed = true;
+        }
+        self.has_changed |= entry.fault.words.title != fault.words.title;
+        entry.health = health;
+        // The fault keeps its first start time.
+        fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
+        // A symptom keeps its causes, so that it stays in the shared page that it has joined.
+        if key.kind == ProblemKind::Symptom {
+            fault.causes = std::mem::take(&mut entry.fault.causes);
+        }
+        entry.fault = fault;
     }
 
     /// Removes an entry that has become healthy, and records why its page has ended, if it had one.

@@ -191,7 +191,8 @@ impl ProblemWatch {
         self.progress.last_head = now;
     }
 
-    /// Judges every policy. Without a confirmed window for the policies in force, nothing changes.
+    /// Updates the pages of every policy, and its "notes": the faults that are listed without paging. Does
+    /// nothing until a window has been confirmed under the policies in force.
     pub fn review_policies(
         &mut self,
         recorder: &DecisionRecorder,
@@ -225,14 +226,17 @@ impl ProblemWatch {
             }
             self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
             // The readings have shown the symptom for long enough, but gaps keep restarting the detector.
-            let is_found = self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
-            if is_found && matches!(policy.evidence, Evidence::Pending { .. }) {
+            let readings_show_symptom =
+                self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
+            if readings_show_symptom && matches!(policy.evidence, Evidence::Pending { .. }) {
                 with_gaps.insert(name.clone());
             }
         }
         self.inputs.record_repeated_gaps(with_gaps);
+        // Drop the state of removed policies.
         self.memory.readings.retain(|name, _| genesis.policy(name).is_some());
         self.memory.ended.retain(|name| genesis.policy(name).is_some());
+        // A template that has paused as many targets as it may gets one page for all of them.
         let caps = join_capped_pages(&mut self.memory.faults, cycle);
         self.notes.extend(caps.into_iter().map(|fault| (fault.problem.key(), fault)));
     }
@@ -249,7 +253,9 @@ impl ProblemWatch {
             dropped.map(|(target, error)| (target.to_string(), error.text.clone())).collect();
     }
 
-    /// Lists the problems. `faults` are those that the replica's components show at this moment.
+    /// Returns the replica's current problems, and updates which of them page. It combines `faults`, which
+    /// the replica's components report at this moment, with the faults of the loop, the state and the
+    /// policies.
     pub fn assess(&mut self, faults: Vec<Fault>, state: &ReplicatedState, now: Moment) -> Vec<Problem> {
         let mut faults = self.progress.add_faults(faults, &self.inputs, state, now);
         faults.extend(self.restart_fault(now));
@@ -265,16 +271,11 @@ impl ProblemWatch {
                 .cloned(),
         );
         // A policy may have been removed since the last review.
-        faults.retain(|fault| match &fault.problem.subject {
-            Subject::Policy(name) if POLICY_KINDS.contains(&fault.problem.kind) => {
-                state.genesis().policy(name).is_some()
-            }
-            Subject::Policy(_)
-            | Subject::Cluster
-            | Subject::Replica(_)
-            | Subject::Source(_)
-            | Subject::Target(_) => true,
-        });
+        let is_of_removed_policy = |problem: &Problem| {
+            POLICY_KINDS.contains(&problem.kind)
+                && matches!(&problem.subject, Subject::Policy(name) if state.genesis().policy(name).is_none())
+        };
+        faults.retain(|fault| !is_of_removed_policy(&fault.problem));
         excuse_leaving_members(&mut faults, state);
         // A fault without a start time gets the time at which this process first saw it.
         let earlier = std::mem::take(&mut self.first_seen);
@@ -298,7 +299,8 @@ impl ProblemWatch {
         list_problems(faults)
     }
 
-    /// Returns what to deliver. `problems` is the newest list, and `state` is `None` until the replica has one.
+    /// Returns the open pages and warnings to deliver, and why the pages that have just ended did so.
+    /// `problems` is the newest list, and `state` is `None` until the replica has one.
     pub fn incidents(
         &mut self,
         problems: &[Problem],
@@ -317,6 +319,7 @@ impl ProblemWatch {
             self.memory.pages.clone_from(&open);
         }
         // A brief warning, such as one that a start causes, is not worth a message.
+        // It must last for half of the time after which a fault pages.
         let has_lasted = |problem: &Problem| {
             let first = self.first_seen.get(&problem.key());
             first.is_some_and(|first| time_between(first.elapsed, now.elapsed).times(2) >= self.page_after)
@@ -329,45 +332,74 @@ impl ProblemWatch {
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
     }
 
-    /// Updates the health of the faults that components report at this moment, and of the tracked ones that
+    /// Advances the paging state of the faults that are present at this moment, and of the tracked ones that
     /// are no longer among `faults`. `state` is `None` while the replica has none.
     fn track_components(&mut self, faults: &[Fault], state: Option<&ReplicatedState>, now: Moment) {
-        let clock = self.clock(now);
-        let settling = SETTLING_TIME.min(self.page_after);
-        // A new process has not connected to its peers yet, and has not seen what else is wrong.
-        let is_settled = self.uptime(now) >= settling;
-        let tracker = &mut self.memory.faults;
-        let mut absent = BTreeSet::from_iter(tracker.entries.keys().cloned());
+        let mut absent = BTreeSet::from_iter(self.memory.faults.entries.keys().cloned());
         for fault in faults.iter().filter(|fault| fault.may_page) {
             let key = fault.problem.key();
             absent.remove(&key);
-            // `review_policies` tracks the faults of policies. A kind without a delay never pages.
-            if !POLICY_KINDS.contains(&key.kind)
-                && let Some(delay) = key.kind.paging().delay(self.page_after)
-            {
-                let page_after = (is_settled || delay == Millis::ZERO)
-                    .then_some(delay.plus(fault.shown_after).plus(fault.extra_delay));
-                let bad = Observation::of(Input::Bad { age: Millis::ZERO, page_after }, fault.clone());
-                tracker.observe(&key, bad, is_settled, clock);
+            // `review_policies` starts the pages of policies.
+            if !POLICY_KINDS.contains(&key.kind) {
+                self.track_present_fault(&key, fault, now);
             }
         }
         for key in absent {
-            let observation = match state.and_then(|state| incidents::why_gone(&key, state)) {
-                Some(ending) => Observation::gone(ending),
-                // A policy's page is always among `faults`, unless the policy or its member has been removed.
-                None if POLICY_KINDS.contains(&key.kind) => {
-                    if state.is_none() || !tracker.health(&key).is_paging() {
-                        continue;
-                    }
-                    Observation::gone(Ending::Removed)
-                }
-                None if !is_settled => continue,
-                // A page ends only after a lasting recovery, so that a flapping fault pages once.
-                None if tracker.health(&key).is_paging() => Input::Good { lasts: settling }.into(),
-                None => Input::Good { lasts: Millis::ZERO }.into(),
-            };
-            tracker.observe(&key, observation, is_settled, clock);
+            if let Some(observation) = self.judge_absent_fault(&key, state, now) {
+                self.memory.faults.observe(
+                    &key,
+                    observation,
+                    self.has_finished_starting(now),
+                    self.clock(now),
+                );
+            }
         }
+    }
+
+    /// Records that a component's fault is present, so that it pages once its delay has passed.
+    fn track_present_fault(&mut self, key: &ProblemKey, fault: &Fault, now: Moment) {
+        let Some(kind_delay) = key.kind.paging().delay(self.page_after) else {
+            return; // This kind never pages.
+        };
+        let has_finished_starting = self.has_finished_starting(now);
+        let is_urgent = kind_delay == Millis::ZERO;
+        let page_after = if has_finished_starting || is_urgent {
+            Some(kind_delay.plus(fault.shown_after).plus(fault.extra_delay))
+        } else {
+            None // The start itself may have caused the fault, so it does not page yet.
+        };
+        let bad = Observation::of(Input::Bad { age: Millis::ZERO, page_after }, fault.clone());
+        self.memory.faults.observe(key, bad, has_finished_starting, self.clock(now));
+    }
+
+    /// Returns what it means that a tracked fault is no longer reported: a recovery, or another ending such
+    /// as the removal of its subject. Returns `None` if its absence proves nothing.
+    fn judge_absent_fault(
+        &self,
+        key: &ProblemKey,
+        state: Option<&ReplicatedState>,
+        now: Moment,
+    ) -> Option<Observation> {
+        if let Some(ending) = state.and_then(|state| incidents::why_gone(key, state)) {
+            return Some(Observation::gone(ending));
+        }
+        let is_paging = self.memory.faults.health(key).is_paging();
+        if POLICY_KINDS.contains(&key.kind) {
+            // Once there is a state, a policy's open page is always reported, unless its subject was removed.
+            let was_removed = state.is_some() && is_paging;
+            return was_removed.then(|| Observation::gone(Ending::Removed));
+        }
+        if !self.has_finished_starting(now) {
+            return None; // The process may not have noticed the fault again yet.
+        }
+        // A page ends only after a lasting recovery, so that a flapping fault pages once.
+        let recovery_time = if is_paging { SETTLING_TIME.min(self.page_after) } else { Millis::ZERO };
+        Some(Input::Good { lasts: recovery_time }.into())
+    }
+
+    /// Returns whether this process has had the time to connect to its peers and to see what is wrong.
+    fn has_finished_starting(&self, now: Moment) -> bool {
+        self.uptime(now) >= SETTLING_TIME.min(self.page_after)
     }
 
     fn restart_fault(&self, now: Moment) -> Option<Fault> {
@@ -385,7 +417,9 @@ impl ProblemWatch {
 }
 
 impl PagingMemory {
-    /// Applies the review of one policy. Returns its faults that do not page.
+    /// Updates a policy's three possible pages: for its symptom, for the loop's lack of an answer, and for
+    /// missing data. `burst` is a due page for a possible burst of events. Returns the faults to list without
+    /// paging.
     fn follow_policy(
         &mut self,
         name: &str,
@@ -410,6 +444,7 @@ impl PagingMemory {
             self.readings.insert(name.to_owned(), readings);
         }
         self.faults.has_changed |= readings != before || has_ended != had_ended;
+        // One observation for each of `keys`, in the same order.
         let observations = if has_ended {
             review.ended(policy)
         } else {
@@ -417,10 +452,7 @@ impl PagingMemory {
             let was_blind = data_health != Health::Healthy;
             // A possible burst of events pages at once, as blindness.
             let data = match burst {
-                Some(burst) => Observation::of(
-                    Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) },
-                    burst.clone(),
-                ),
+                Some(burst) => Observation::of(super::policies::PAGE_NOW, burst.clone()),
                 None => review.data(policy, data_health),
             };
             [
@@ -429,11 +461,12 @@ impl PagingMemory {
                 data,
             ]
         };
-        let observed = keys.iter().zip(observations);
-        let notes = observed.filter_map(|(key, observation)| {
-            self.faults.observe(key, observation, review.is_warm(), review.now)
-        });
-        let mut notes = Vec::from_iter(notes.map(|fault| fault.paging_only_if(false)));
+        let mut notes = Vec::new();
+        for (key, observation) in keys.iter().zip(observations) {
+            if let Some(fault) = self.faults.observe(key, observation, review.is_warm(), review.now) {
+                notes.push(fault.paging_only_if(false));
+            }
+        }
         if policy.verdict() == Some(Verdict::Held) {
             notes.push(policy.fault(ProblemKind::Held));
         }

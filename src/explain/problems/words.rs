@@ -61,13 +61,16 @@ fn name_thing(problem: &Problem, genesis: Option<&Genesis>) -> String {
         Subject::Target(name) => name_target(genesis, name),
         // These concern a whole template, which is named by the group of its targets, such as "Airflow DAGs".
         Subject::Policy(name) if matches!(problem.kind, Kind::PauseCap | Kind::PolicyHalted) => {
-            let mut instances = genesis.into_iter().flat_map(|genesis| &genesis.policies);
-            let target = instances.find_map(|policy| {
-                split_instance_name(&policy.name).filter(|(template, _)| template == name)
+            let mut policies = genesis.into_iter().flat_map(|genesis| &genesis.policies);
+            let first_target = policies.find_map(|policy| {
+                let (template, target) = split_instance_name(&policy.name)?;
+                (template == name).then_some(target)
             });
-            let group =
-                target.and_then(|(_, target)| target.rsplit_once('/')).map(|(group, _)| format!("{group}/*"));
-            group.map_or_else(|| name.clone(), |group| name_target(genesis, &group))
+            // `airflow/dag/etl` belongs to the group `airflow/dag/*`.
+            match first_target.and_then(|target| target.rsplit_once('/')) {
+                Some((group, _)) => name_target(genesis, &format!("{group}/*")),
+                None => name.clone(),
+            }
         }
         Subject::Policy(name) => {
             split_instance_name(name).map_or_else(|| name.clone(), |(_, target)| name_target(genesis, target))
@@ -88,6 +91,8 @@ struct Words {
     clippy::wildcard_enum_match_arm,
     reason = "only the kinds that page, or that cause pages, have their own words"
 )]
+/// Returns the texts of a page of this kind: the title that follows the subject's name, what quorate does
+/// now, and the next step. An empty title or a missing next step means that the problem's own is used.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind")]
 const fn words(kind: Kind) -> Words {
     let (title, action, next) = match kind {
