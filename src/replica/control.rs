@@ -75,8 +75,8 @@ const LOG_TARGET: &str = "quorate::replica::control";
 /// documents from the database.
 #[derive(Debug, Default)]
 pub(crate) struct ControlRecoveryData {
-    pub(crate) base: Option<CheckpointRecord>,
-    pub(crate) seals: Vec<SigningRecord>,
+    pub(crate) checkpoint_record: Option<CheckpointRecord>,
+    pub(crate) signing_records: Vec<SigningRecord>,
     pub(crate) blocks: Vec<CommittedBlock>,
     pub(crate) torn: Option<TornTail>,
     /// The journal's record of the last report that this replica signed in the previous epoch, if the current
@@ -92,7 +92,7 @@ pub(crate) struct ControlRecoveryData {
 impl ControlRecoveryData {
     /// Returns the newest committed height.
     pub(crate) fn height(&self) -> Height {
-        let base = self.base.as_ref().map_or(Height::ZERO, |base| base.checkpoint.height());
+        let base = self.checkpoint_record.as_ref().map_or(Height::ZERO, |record| record.checkpoint.height());
         self.blocks.last().map_or(base, |last| last.block.height())
     }
 }
@@ -147,8 +147,8 @@ impl ControlTask {
     ) -> ControlExit {
         let now = clock::steady_clock();
         let start = DriverStart {
-            signing_records: std::mem::take(&mut recovered.seals),
-            has_checkpoint: recovered.base.is_some(),
+            signing_records: std::mem::take(&mut recovered.signing_records),
+            has_checkpoint: recovered.checkpoint_record.is_some(),
             previous_report: recovered.reported.take(),
             follows_previous_epoch: recovered.previous_feed.is_some(),
             store_lag_max_blocks: context.store_lag_max,
@@ -189,15 +189,8 @@ impl ControlTask {
         name = "replay", skip_all, fields(blocks = recovered.blocks.len())
     )]
     async fn replay(&mut self, recovered: ControlRecoveryData, started_at: UnixMillis) {
-        let ControlRecoveryData {
-            base: checkpoint_record,
-            blocks,
-            torn,
-            served,
-            previous_feed,
-            restoring,
-            ..
-        } = recovered;
+        let ControlRecoveryData { checkpoint_record, blocks, torn, served, previous_feed, restoring, .. } =
+            recovered;
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
@@ -221,15 +214,17 @@ impl ControlTask {
         self.execute_outputs().await;
         self.windows.finish_replay(self.driver.cycle());
         self.publish_status();
-        // This signals that the API now shows the recovered state.
+        // Dropping this sender notifies the startup code that the API now shows the recovered state.
         drop(restoring);
     }
 
-    /// Polls consensus, the peer links and the store for the driver and the status, and starts a tick.
+    /// Runs one tick: it polls consensus, the peer links and the store, advances the driver of the control
+    /// loop, and updates the drill, the health measurements and the status. Fails only if the clock was set
+    /// far back.
     async fn run_periodic_work(&mut self) -> Result<(), ControlExit> {
         let (now, step) = clock::steady_clock_and_step();
-        // After a large step back, the schedule and the monitor would wait for the old time, so the tasks
-        // restart.
+        // After a large step back of the clock, the schedule and the monitor would wait for the old time, so
+        // the tasks restart.
         if self.latest_time.since(now) > clock::FAR_STEP {
             return Err(ControlExit::ClockSetBack);
         }
@@ -278,14 +273,17 @@ impl ControlTask {
 
         let window = closed.window;
         let series = closed.summary.series.len();
+        // The sources whose samples may have been missed.
         let unseen = closed.unseen.clone();
         // After a start, slow senders have not exported yet, so their counters have no first value.
-        let lacks_history = closed.summary.incomplete_series().is_some_and(|list| list.everything)
-            || self.windows.awaits_senders();
-        // Signing a large report takes long, and a borrow would block the consensus task meanwhile.
-        let observed = self.consensus.borrow().observed.clone();
+        let are_all_series_incomplete =
+            closed.summary.incomplete_series().is_some_and(|list| list.everything);
+        let lacks_history = are_all_series_incomplete || self.windows.awaits_senders();
+        // This is cloned, because a borrow would block the consensus task while a large report is signed.
+        let peer_conduct = self.consensus.borrow().observed.clone();
         let now = clock::steady_clock();
-        if !self.driver.report_window(closed, Some(&observed), now) {
+        let was_reported = self.driver.report_window(closed, Some(&peer_conduct), now);
+        if !was_reported {
             tracing::debug!(
                 target: LOG_TARGET,
                 %window, "not sending a report for this window: this replica's clock is wrong or not yet compared, its \
@@ -383,7 +381,8 @@ impl ControlTask {
         }
     }
 
-    /// Passes a batch to the consensus task. If it holds certificates, waits until its records are durable.
+    /// Passes a batch of signing records, endorsements and commands to the consensus task. If the driver is
+    /// holding back certificates until those records are on disk, waits for that and then releases them.
     async fn send(&mut self, batch: OutgoingBatch) {
         let OutgoingBatch { records, endorsements, commands, held: awaiting_durability } = batch;
         let commands = to_commands(commands);

@@ -87,8 +87,10 @@ impl Replica {
         Ok(Self { config: config.clone(), member, cross_epoch, events, status, running, _lock: lock })
     }
 
-    /// Passes each event to `on_event`, and moves to the next epoch whenever one ends. Returns `None` when
-    /// `shutdown` resolves, or the replica's error if it stops by itself.
+    /// Passes each event to `on_event`, and moves to the next epoch whenever one ends.
+    ///
+    /// Returns `Ok(None)` when `shutdown` resolves, `Ok(Some(error))` if the replica fails, and `Err` if
+    /// `on_event` fails.
     pub async fn forward_events<E>(
         &mut self,
         mut on_event: impl FnMut(ReplicaEvent) -> Result<(), E>,

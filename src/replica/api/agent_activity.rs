@@ -118,10 +118,15 @@ impl AgentActivity {
         if rules >= Rules::NEWEST.number() {
             return;
         }
-        let key = text(AGENT_HEADER).and_then(|key| key.parse().ok()).map(AgentName::Key);
-        let target = text(TARGET_HEADER).and_then(|name| TargetId::new(name).ok()).map(AgentName::Target);
-        let unnamed = (polls_a_shard && !headers.contains_key(USER_AGENT)).then_some(AgentName::Unnamed);
-        let Some(name) = key.or(target).or(unnamed) else { return };
+        let name = if let Some(key) = text(AGENT_HEADER).and_then(|key| key.parse().ok()) {
+            AgentName::Key(key)
+        } else if let Some(target) = text(TARGET_HEADER).and_then(|name| TargetId::new(name).ok()) {
+            AgentName::Target(target)
+        } else if polls_a_shard && !headers.contains_key(USER_AGENT) {
+            AgentName::Unnamed
+        } else {
+            return; // The client is not an agent.
+        };
 
         let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = (name, rules);
@@ -183,8 +188,8 @@ impl AgentActivity {
         }
     }
 
-    /// Records that the agent with this `key` has sent a state report for a target. Returns false if this
-    /// agent cannot read the target while another agent can.
+    /// Records that the agent with this `key` has sent a state report for a target, and returns whether that
+    /// report counts. It does not count if this agent cannot read the target while another agent can.
     pub(super) fn record_report(
         &self,
         target: &TargetId,
@@ -206,7 +211,10 @@ impl AgentActivity {
             readers.insert(target.clone(), (key, now));
         }
         // Another agent's successful read counts only until that agent has gone silent.
-        readers.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
+        let another_agent_can_read = readers
+            .get(target)
+            .is_some_and(|(reader, at)| *reader != key && now.since(*at) < SILENCE_TIMEOUT);
+        !another_agent_can_read
     }
 
     /// Returns a fault for each agent that is silent or cannot read a target, although another agent can. A
@@ -223,12 +231,13 @@ impl AgentActivity {
 
         let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
         for (index, Target { id, .. }) in state.genesis().present_targets() {
-            let Some((reader, _)) = activity.last_readers.get(id).filter(|(_, at)| is_recent(*at)) else {
-                continue;
+            let Some((working_agent, _)) = activity.last_readers.get(id).filter(|(_, at)| is_recent(*at))
+            else {
+                continue; // No agent can read this target.
             };
             let keys =
                 state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
-            for key in keys.map(PublicKey::id).filter(|key| key != reader) {
+            for key in keys.map(PublicKey::id).filter(|key| key != working_agent) {
                 let cannot_read =
                     || activity.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
                 if is_silent(&key) || cannot_read() {
@@ -316,10 +325,15 @@ impl AgentActivity {
         now: UnixMillis,
     ) -> Option<UnixMillis> {
         let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let expected_since = expected_since.map(|expected_since| {
-            activity.unnamed.map_or(expected_since, |unnamed| unnamed.max(expected_since))
-        });
-        activity.last_seen(target).or(expected_since).filter(|last| now.since(*last) >= SILENCE_TIMEOUT)
+        let last_active = match activity.last_seen(target) {
+            Some(last_seen) => last_seen,
+            None => {
+                let expected_since = expected_since?;
+                // An anonymous request may have come from this agent.
+                activity.unnamed.map_or(expected_since, |last_anonymous| last_anonymous.max(expected_since))
+            }
+        };
+        (now.since(last_active) >= SILENCE_TIMEOUT).then_some(last_active)
     }
 }
 

@@ -67,9 +67,9 @@ async fn get_documents(
     let archive = sources.require_archive("an audit export")?;
     let rows = archive.fetch_documents(kind, (from, skip), limit).await?;
 
-    // Only a full page has a next one. Its cursor also counts the documents of the same block on earlier
-    // pages.
-    let next = rows.get(limit - 1).map(|(last_height, _)| {
+    let last_row_of_full_page = rows.get(limit - 1);
+    let next = last_row_of_full_page.map(|(last_height, _)| {
+        // A block's documents can span several pages, so those on earlier pages count too.
         let served = rows.iter().filter(|(height, _)| height == last_height).count();
         let served_earlier = if *last_height == from { skip as usize } else { 0 };
         format!("{}.{}", last_height.number(), served + served_earlier)

@@ -60,12 +60,14 @@ struct ReadingsQuery {
     step: Millis,
 }
 
+/// Serves a policy's stored readings over a period, one for each `step`.
 async fn get_readings(
     sources: OnCallSources,
     query: Result<Query<ReadingsQuery>, QueryRejection>,
 ) -> Result<impl IntoResponse, ApiError> {
     let Query(ReadingsQuery { policy, since, until, step }) = query?;
-    if step == Millis::ZERO || until.since(since) > MAX_PERIOD.min(step.times(MAX_READING_STEPS)) {
+    let longest_period = MAX_PERIOD.min(step.times(MAX_READING_STEPS));
+    if step == Millis::ZERO || until.since(since) > longest_period {
         return Err(ApiError::BadRequest(format!(
             "the period may be at most two days and {MAX_READING_STEPS} steps; shorten it or raise `step`"
         )));

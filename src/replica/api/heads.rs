@@ -95,9 +95,12 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
 /// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent sends
 /// state reports, which prove that instead, or if the agent is too old for the cluster's rules.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
-    let sends_state_reports =
+    // Rules that observe targets are those with state reports. An agent that does not support the rules in
+    // force cannot apply plans, so its requests prove nothing.
+    let agent_sends_state_reports =
         Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
-    if sends_state_reports || api.in_force.borrow().genesis.rules.observes_targets() {
+    let cluster_needs_state_reports = || api.in_force.borrow().genesis.rules.observes_targets();
+    if agent_sends_state_reports || cluster_needs_state_reports() {
         return;
     }
     // An agent that sends no key names its target in another header, or is anonymous.

@@ -15,6 +15,7 @@ use quorate_api::{
     on_call::{HistoryPage, MAX_ITEMS_PER_PAGE},
     routes,
 };
+use quorate_documents::genesis::Genesis;
 use quorate_explain::{HistoryEntry, HistoryFilter, text::format_date};
 use quorate_store::{ArchiveReader, ConnectError};
 use quorate_types::{CycleNumber, Millis, UnixMillis};
@@ -88,23 +89,33 @@ async fn get_history(
         }
         (entries, missing)
     });
-    // Reject a mistyped name. A name that an entry mentions is valid even if it was removed since. An entry
-    // for all targets mentions no name.
     let in_force = Arc::clone(&api.in_force.borrow());
     let is_first_page = before.is_none();
     if is_first_page {
-        for name in filter.target.iter().chain(&filter.policy) {
-            let mentions_name = |entry: &HistoryEntry| {
-                entry.targets.contains(name) || entry.policy_names().any(|policy| policy == name)
-            };
-            if !entries.iter().any(mentions_name) {
-                check_name(&in_force.genesis, name)?;
-            }
+        check_filter_names(&filter, &entries, &in_force.genesis)?;
+    }
+    let last_entry_of_full_page = entries.get(limit - 1);
+    let next = last_entry_of_full_page.map(|last| format!("{}.{}", last.height.number(), last.ordinal));
+    Ok(Json(HistoryPage { entries, next, missing }))
+}
+
+/// Rejects a mistyped target or policy in `filter`. A name is valid if it is in force, or if one of the
+/// matching `entries` mentions it, because it may have been removed since.
+fn check_filter_names(
+    filter: &HistoryFilter,
+    entries: &[HistoryEntry],
+    genesis: &Genesis,
+) -> Result<(), ApiError> {
+    for name in filter.target.iter().chain(&filter.policy) {
+        // An entry for all targets matches any name, but mentions none.
+        let mentions_name = |entry: &HistoryEntry| {
+            entry.targets.contains(name) || entry.policy_names().any(|policy| policy == name)
+        };
+        if !entries.iter().any(mentions_name) {
+            check_name(genesis, name)?;
         }
     }
-    // Only a full page has a next one.
-    let next = entries.get(limit - 1).map(|last| format!("{}.{}", last.height.number(), last.ordinal));
-    Ok(Json(HistoryPage { entries, next, missing }))
+    Ok(())
 }
 
 /// Returns the stored entries, and describes each part of the requested period that the database lacks.

@@ -110,7 +110,8 @@ async fn post_operator_request(
             .into_response()
     };
 
-    // A suspension is answered from the key's current state. Another signer may have used the same digest.
+    // A request's digest covers only its body, which several operators may sign. So a suspension is answered
+    // from the current state of the key, and not from the outcome that is recorded for the digest.
     if let OperatorAction::Suspend { keyid } = request.request().request {
         let is_suspended = submit_suspension(&api, &request, keyid).await?;
         let done = QueuedRequestResponse { digest, status: "committed", suspended: Some(keyid) };
@@ -122,7 +123,8 @@ async fn post_operator_request(
     if let Some(known) = requests.outcome_for_signer(digest, &request.operator().name) {
         return Ok(Json(known.clone()).into_response());
     }
-    // A proposal is named by its digest alone, so under rules 3 a second one would replace the first.
+    // Another signer has already submitted this body. A proposal is identified by its digest alone, so under
+    // rules version 3 a second one would replace the first.
     if requests.outcome(digest).is_some()
         && matches!(request.request().request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
     {
@@ -174,10 +176,8 @@ fn verify_request(
     })
 }
 
-/// Queues a suspension unless it is in effect, and returns whether it is.
-///
-/// Anyone can sign the same body, so the outcome recorded for its digest may belong to a request from another
-/// signer.
+/// Queues a request to suspend the key `keyid`. Returns `true` if the key is already suspended, and `false`
+/// if the request was queued.
 async fn submit_suspension(
     api: &AgentApi,
     request: &VerifiedOperatorRequest,
@@ -196,9 +196,9 @@ async fn submit_suspension(
     }
     // Suspensions of each key have a separate quota. Someone who has stolen the key can fill it only with the
     // request that locks them out.
-    let quota = Digest::of(keyid.as_bytes());
+    let quota_key = Digest::of(keyid.as_bytes());
     let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
-    api.submitter.submit(SubmissionKind::OperatorRequest, quota, command).await?;
+    api.submitter.submit(SubmissionKind::OperatorRequest, quota_key, command).await?;
     Ok(false)
 }
 

@@ -103,7 +103,8 @@ fn authorize(
     key: Option<Extension<AuthenticatedKey>>,
 ) -> Result<Pager, ApiError> {
     let Extension(OwnPager { pager, owner }) = own.ok_or(ApiError::Stopping)?;
-    // A client without a key has a token from this replica's owner, or runs on its machine.
+    // A client without a key has already passed the listener's check: it has a token from this replica's
+    // owner, or runs on its machine.
     let Some(Extension(AuthenticatedKey(key))) = key else { return Ok(pager) };
     let operators = &api.members.operators;
     let party = match operators.find_by_key(key) {

@@ -59,7 +59,9 @@ pub(super) enum PendingAdmission {
 }
 
 impl PendingDocuments {
-    /// Reserves a quota slot for the command with this digest.
+    /// Reserves a slot in the signer's quota for the command with this digest, and returns `Entered`. It
+    /// reserves nothing if the command is already pending (`Waits`) or committed (`Ordered`), or if the quota
+    /// is `Full`.
     pub(super) fn reserve(
         &self,
         signer: SignerQuotaKey,

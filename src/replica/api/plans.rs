@@ -88,8 +88,8 @@ enum PlansUnavailable {
     NotStored,
 }
 
-/// Serves one page of a target's plans from memory, and reads the database if some are missing there. If the
-/// page is still incomplete, the response says so.
+/// Serves one page of a target's plans, after waiting up to `wait` seconds for one above `after`. It reads
+/// the database only if some plans are not in memory. If the page is still incomplete, the response says so.
 async fn get_plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
@@ -113,7 +113,6 @@ async fn get_plans(
         // The wait ended without a newer plan.
         None => return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response()),
     };
-    let mut unavailable_reason = None;
     let pages_forward = before.is_none() && after.is_some();
     if pages_forward
         && let Some(wanted) = plans_by_seq.get(&range.after.next())
@@ -124,15 +123,20 @@ async fn get_plans(
         let plans = vec![wanted.envelope().clone()];
         return Ok(Json(PlanPage { plans, unavailable: None }).into_response());
     }
+    let mut unavailable_reason = None;
     if !range.is_covered_by(&plans_by_seq) {
-        let read = match archive {
+        let database_result = match archive {
             Some(Extension(archive)) => {
                 read_stored_plans(&api, &archive, &target, range, &mut plans_by_seq).await
             }
             None => Err(PlansUnavailable::NoDatabase),
         };
         if !range.is_covered_by(&plans_by_seq) {
-            unavailable_reason = Some(read.err().unwrap_or(PlansUnavailable::NotStored).to_string());
+            let cause = match database_result {
+                Ok(()) => PlansUnavailable::NotStored,
+                Err(error) => error,
+            };
+            unavailable_reason = Some(cause.to_string());
         }
     }
     // A removed target is not an error while the database has its plans.
@@ -155,8 +159,11 @@ async fn read_stored_plans(
     range: PlanRange,
     known: &mut PlansBySequence,
 ) -> Result<(), PlansUnavailable> {
-    // After a restart the database can be ahead of the feed, so read no further than the feed's newest plan.
-    let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
+    // After a restart the database can be ahead of the plans in memory, so read no further than their newest.
+    let before = match known.last_key_value() {
+        Some((newest_known, _)) => range.before.min(*newest_known),
+        None => range.before,
+    };
     // The extra row is the plan just after the range, whose `prev` link shows where the range ends.
     let rows = archive.fetch_plans(target, before, range.limit + 1).await;
     let rows = rows.map_err(PlansUnavailable::Unreadable)?;
@@ -195,14 +202,22 @@ impl PlanRange {
         plans.into_iter().rev().take(MAX_PLANS_PER_RESPONSE)
     }
 
-    /// Returns whether `known`, which ends with the target's newest plan, has every plan of the range.
+    /// Returns whether `known` has every plan of this range: the newest `limit` plans between `after` and
+    /// `before`. Sequence numbers have gaps, so this follows each plan's `prev` digest backwards. `known`
+    /// must end with the target's newest plan.
     fn is_covered_by(self, known: &PlansBySequence) -> bool {
         let mut older = known.range(..self.before).rev().map(|(_, plan)| plan);
-        let successor = known.range(self.before..).next().map(|(_, plan)| plan);
-        let Some(mut plan) = successor.or_else(|| older.next()) else { return false };
-        // Follow the `prev` links backwards. Without a successor, `plan` is already the first of the range.
-        let already_counted = usize::from(successor.is_none());
-        for _ in already_counted..self.limit {
+        let first_plan_above_range = known.range(self.before..).next().map(|(_, plan)| plan);
+        let (mut plan, plans_found) = if let Some(above) = first_plan_above_range {
+            // Its `prev` link names the newest plan of the range.
+            (above, 0)
+        } else if let Some(newest) = older.next() {
+            // The target's newest plan is itself in the range.
+            (newest, 1)
+        } else {
+            return false;
+        };
+        for _ in plans_found..self.limit {
             let Plan { seq, prev, .. } = plan.document();
             // Nothing older is needed: this is the target's first plan, or the oldest that the range can
             // have.

@@ -76,7 +76,7 @@ fn find_premise(
     let reading = symptom_policy.and_then(|policy| recorder.confirmed_reading(&policy.name));
     // One reading can prove recovery in only two cases: a gauge is back past its threshold, or absent data
     // has returned.
-    let has_gone = if let Some(gauge) = &gauge {
+    let has_symptom_ended = if let Some(gauge) = &gauge {
         reading.and_then(|reading| reading.value()).is_some_and(|value| gauge.is_ended_by(value))
     } else {
         symptom_policy.is_some_and(|policy| matches!(policy.condition, Condition::Absence { .. }))
@@ -87,7 +87,7 @@ fn find_premise(
         gauge,
         resumes_own_pause: resumes_own_pause(state, plan, policy),
     };
-    Some(ServedPremise { premise, has_gone })
+    Some(ServedPremise { premise, has_gone: has_symptom_ended })
 }
 
 /// Returns the policy's condition if it is a threshold on a gauge.

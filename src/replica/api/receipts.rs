@@ -70,12 +70,13 @@ async fn post_receipt(
 ) -> Result<(StatusCode, Json<QueuedReceiptResponse>), ApiError> {
     let envelope = body?;
     let count_refusal = |reason| api.refused.increment(SubmissionKind::Receipt, RejectionStage::Api, reason);
-    let (receipt, conflict) = check_receipt(&api, &envelope).map_err(|(reason, error)| {
-        count_refusal(reason);
-        error
-    })?;
+    let CheckedReceipt { receipt, counter_conflict } =
+        check_receipt(&api, &envelope).map_err(|(label, error)| {
+            count_refusal(label);
+            error
+        })?;
     let command = ControlCommand::Receipt { envelope: receipt.envelope().to_json() };
-    if let Some(conflict) = conflict {
+    if let Some(conflict) = counter_conflict {
         // An agent resends each receipt until it is committed, so a recent duplicate is not counted as a
         // replay.
         if !api.submitter.was_recently_committed(&command) {
@@ -91,12 +92,16 @@ async fn post_receipt(
     Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued", committed })))
 }
 
-/// Verifies a receipt against the keys bound to its target. It comes with a conflict if its counter is used
-/// or too old. An error comes with its label for the metrics.
-fn check_receipt(
-    api: &AgentApi,
-    envelope: &[u8],
-) -> Result<(VerifiedReceipt, Option<ApiError>), (&'static str, ApiError)> {
+/// A receipt with a valid signature.
+struct CheckedReceipt {
+    receipt: VerifiedReceipt,
+    /// The error to return if the receipt's counter, which prevents replays, is already used or too old.
+    counter_conflict: Option<ApiError>,
+}
+
+/// Verifies a receipt against the keys bound to its target, and checks its counter against replays. If the
+/// verification fails, the error comes with its label for the metric of refused documents.
+fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<CheckedReceipt, (&'static str, ApiError)> {
     let target =
         claimed_target(envelope).map_err(|error| (rejection_label(&error), rejection_error(&error, None)))?;
     let unknown =
@@ -107,18 +112,18 @@ fn check_receipt(
     let cluster = api.members.committee.cluster();
     let receipt = VerifiedReceipt::verify_with_any_key(envelope, controls.bound_agent_keys(), cluster)
         .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
-    let got = receipt.receipt().counter;
+    let counter = receipt.receipt().counter;
     let signer = receipt.signer();
-    // A counter that has no class can no longer be logged.
-    if controls.classify_receipt_counter(signer, got).is_none() {
+    let can_be_logged = controls.classify_receipt_counter(signer, counter).is_some();
+    if !can_be_logged {
         let last = controls.receipt_counter(signer);
         let why = format!(
-            "a receipt with this key and counter {got} was already logged, or the counter is too far \
+            "a receipt with this key and counter {counter} was already logged, or the counter is too far \
              below the newest logged counter, {last}"
         );
-        return Ok((receipt, Some(ApiError::Conflict(why))));
+        return Ok(CheckedReceipt { receipt, counter_conflict: Some(ApiError::Conflict(why)) });
     }
-    Ok((receipt, None))
+    Ok(CheckedReceipt { receipt, counter_conflict: None })
 }
 
 pub(super) const fn rejection_label(error: &ReceiptError) -> &'static str {

@@ -54,7 +54,9 @@ impl RequestLog {
         })
     }
 
-    /// Like [`Self::restore`], for every key that `name_of` knows.
+    /// Records the outcome of each signer's newest request from a restored state, because this replica may
+    /// have skipped those blocks. Keys for which `name_of` returns no name are left out. Returns whether any
+    /// outcome was new.
     pub(crate) fn restore_signers(
         &mut self,
         operations: &OperatorState,
@@ -81,6 +83,7 @@ impl RequestLog {
             && let Some(oldest) = self.order.pop_front()
             && let Some(same_digest) = self.outcomes.get_mut(&oldest)
         {
+            // Several signers can share a digest, and their outcomes are stored oldest first.
             same_digest.remove(0);
             if same_digest.is_empty() {
                 self.outcomes.remove(&oldest);

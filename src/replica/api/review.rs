@@ -57,9 +57,9 @@ async fn get_review(
     let Query(ReviewQuery { after }) = query?;
     let after = after.unwrap_or_default();
     let all = review_items(&sources.status.borrow());
-    let (mut keys, items): (Vec<_>, Vec<_>) =
+    let (mut page_keys, items): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|(key, _)| *key > after).take(MAX_ITEMS_PER_PAGE).unzip();
-    let next = if items.len() == MAX_ITEMS_PER_PAGE { keys.pop() } else { None };
+    let next = if items.len() == MAX_ITEMS_PER_PAGE { page_keys.pop() } else { None };
     Ok(Json(ReviewPage { items, next }))
 }
 

@@ -138,8 +138,9 @@ impl ClosedEpoch {
     }
 }
 
-/// Takes a root for the next epoch one step further: it co-signs the root, or queues it for consensus once a
-/// quorum has signed. Standby and recovery roots have their own paths.
+/// Accepts a root for the next epoch. This replica co-signs it, or queues it for consensus once a quorum of
+/// replicas has signed. Two kinds are special: a standby root, which is stored for later use, and a recovery
+/// root, which restarts a cluster that has lost its quorum.
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn post_root(
     State(api): State<AgentApi>,
@@ -184,8 +185,9 @@ async fn post_root(
             .map_err(|why| reject_root(&api, &why))?;
         return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
-    // Until a quorum has signed the root, the client takes it from one replica to the next.
-    if check_root_may_be_ordered(&next, context).is_err() {
+    // Until enough replicas have signed the root, the client takes it from one replica to the next.
+    let has_enough_signatures = check_root_may_be_ordered(&next, context).is_ok();
+    if !has_enough_signatures {
         let envelope = Some(next.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }

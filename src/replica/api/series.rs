@@ -72,7 +72,8 @@ impl KnownSeries {
             let last = closed.window;
             match self.reported.get_mut(key) {
                 Some(known) => {
-                    known.before = Some(std::mem::replace(&mut known.last, last));
+                    known.before = Some(known.last);
+                    known.last = last;
                     known.statistics.extend(statistics.keys());
                 }
                 None => {
@@ -87,7 +88,7 @@ impl KnownSeries {
             let mut windows: Vec<WindowIndex> = self.reported.values().map(|known| known.last).collect();
             windows.sort_unstable();
             let newest_evicted_window = windows[to_evict - 1];
-            // Many series can have the same last window, so count them to evict no more than necessary.
+            // Many series can have the same last window, so stop once enough of them are evicted.
             self.reported.retain(|_, known| {
                 let is_evicted = to_evict > 0 && known.last <= newest_evicted_window;
                 if is_evicted {
@@ -151,7 +152,7 @@ async fn get_series(State(api): State<AgentApi>) -> impl IntoResponse {
         let genesis = &api.in_force.borrow().genesis;
         (genesis.rules.number(), genesis.parameters.window)
     };
-    let pieces = SeriesListBody { known, rules, window, next: Some(0), has_series: false };
+    let pieces = SeriesListBody { known, rules, window, next: Some(0), needs_comma: false };
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
@@ -163,12 +164,14 @@ struct SeriesListBody {
     window: Millis,
     /// The index of the next unselected series to serialize, or `None` when the list is complete.
     next: Option<usize>,
-    has_series: bool,
+    needs_comma: bool,
 }
 
 impl SeriesListBody {
-    /// Serializes the next part of the JSON object, starting at unselected series `from`. The first chunk
-    /// also has the opening and the reported series, and the last has the histograms and the closing.
+    /// Serializes the next chunk of `{"rules":..,"series":[..],"histograms":[..]}`, and advances `self.next`.
+    ///
+    /// The list has the `reported` series, which policies read, all in the first chunk. The `unselected`
+    /// series, which no policy reads, follow in chunks, and `from` is the index of this chunk's first one.
     fn serialize_chunk(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let KnownSeries { reported, unselected, catalog } = &*self.known;
         let end = unselected.len().min(from + SERIES_PER_CHUNK);
@@ -177,10 +180,10 @@ impl SeriesListBody {
             chunk.extend(format!(r#"{{"rules":{},"series":["#, self.rules).bytes());
         }
         let mut append = |key: &SeriesKey, activity: &SeriesActivity| {
-            if self.has_series {
+            if self.needs_comma {
                 chunk.push(b',');
             }
-            self.has_series = true;
+            self.needs_comma = true;
             serde_json::to_writer(&mut chunk, &served_series(key, activity, catalog, self.window))
         };
         if from == 0 {
@@ -313,8 +316,13 @@ mod tests {
                 ..KnownSeries::default()
             };
             known.record_window(&closed_window(1, &["0", "reported"]), 3);
-            let pieces =
-                SeriesListBody { known: Arc::new(known), rules: 2, window, next: Some(0), has_series: false };
+            let pieces = SeriesListBody {
+                known: Arc::new(known),
+                rules: 2,
+                window,
+                next: Some(0),
+                needs_comma: false,
+            };
             let body = axum::body::to_bytes(Body::new(pieces), usize::MAX).await.expect("the body is finite");
             let list: SeriesList = serde_json::from_slice(&body).expect("the chunks form one JSON list");
             assert_eq!((list.rules, list.series.len()), (2, posted + 1));

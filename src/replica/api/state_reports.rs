@@ -82,7 +82,7 @@ async fn post_state_report(
     let signer = verified.signer();
     check_timestamp(report.at, now)?;
 
-    let mut news = Vec::new();
+    let mut changed_targets = Vec::new();
     for (target, observation) in &report.targets {
         let is_bound =
             |index: &usize| operations.target(*index).is_some_and(|controls| controls.is_bound(signer));
@@ -93,14 +93,14 @@ async fn post_state_report(
         let has_changed = agreed_states
             .get(index)
             .is_some_and(|agreed| agreed.would_change_state(&genesis.targets[index].kind, observation));
-        // Under older rules, a report only shows that the agent is alive.
+        // Under rules that do not observe targets, a report only shows that the agent is alive.
         if is_authoritative && has_changed && genesis.rules.observes_targets() {
-            news.push(target.clone());
+            changed_targets.push(target.clone());
         }
     }
 
-    if news.len() < report.targets.len() {
-        return Ok((StatusCode::OK, Json(StateReportResponse { news })));
+    if changed_targets.len() < report.targets.len() {
+        return Ok((StatusCode::OK, Json(StateReportResponse { news: changed_targets })));
     }
     let command = ControlCommand::StateReport { envelope: verified.envelope().to_json() };
     api.submitter.submit(SubmissionKind::Receipt, signer, command).await?;

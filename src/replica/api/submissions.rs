@@ -57,10 +57,12 @@ impl<K: Ord> Pace<K> {
     fn admit(&self, sender: K, interval: Duration, burst: u32) -> bool {
         let now = Instant::now();
         let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // A sender whose whole burst is available again needs no entry.
+        // This is a token bucket, stored as the time at which it is full again. Each request postpones that
+        // time by `interval`. A full bucket needs no entry.
         pace.retain(|_, refilled_at| *refilled_at > now);
         let refilled_at = pace.entry(sender).or_insert(now);
-        let is_admitted = *refilled_at < now + interval * burst;
+        let refill_time_if_empty = now + interval * burst;
+        let is_admitted = *refilled_at < refill_time_if_empty;
         if is_admitted {
             *refilled_at += interval;
         }
@@ -186,7 +188,9 @@ impl Submitter {
         self.submit_for_target(Some(pattern), kind, signer, command).await
     }
 
-    /// Submits a command like [`Self::submit`], but applies the signer's quota separately to each target.
+    /// Submits a command to consensus, through the queue for its kind: operators' requests and roots take
+    /// precedence over receipts. If `target` is given, the signer's quota of pending commands applies
+    /// separately to that target.
     pub(super) async fn submit_for_target(
         &self,
         target: Option<TargetId>,
@@ -250,21 +254,23 @@ impl Submitter {
                 TrySendError::Closed(_) => ApiError::Stopping,
             });
         }
-        // Release the quota slot on any reply other than success, even if the reply arrives after the
-        // timeout.
+        // Release the quota slot on any reply other than success. A separate task does that, so that it also
+        // happens if the reply arrives after the timeout.
         let waiting = self.waiting.clone();
-        let settled = tokio::spawn(async move {
+        let reply_task = tokio::spawn(async move {
             let answer = answered.await;
-            if has_reserved_slot && !matches!(answer, Ok(Ok(()))) {
+            let was_accepted = matches!(answer, Ok(Ok(())));
+            if has_reserved_slot && !was_accepted {
                 waiting.release(&digest);
             }
             answer
         });
-        let Ok(joined) = tokio::time::timeout(ANSWER_TIMEOUT, settled).await else {
+        let Ok(task_result) = tokio::time::timeout(ANSWER_TIMEOUT, reply_task).await else {
             return Err(refused("not_taken_in_time", ApiError::Busy));
         };
-        // The reply channel closes unanswered when the replica stops.
-        let Ok(Ok(reply)) = joined else { return Err(ApiError::Stopping) };
+        // The task is cancelled, or the reply channel closes unanswered, when the replica stops.
+        let Ok(Ok(reply)) = task_result else { return Err(ApiError::Stopping) };
+        // Consensus refuses a command if its own queue is full.
         reply.map_err(|_| refused("pending_full", ApiError::Busy))
     }
 }

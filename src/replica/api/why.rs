@@ -28,6 +28,13 @@ use quorate_types::{Millis, UnixMillis};
 /// The maximum length of a name for which similar names are suggested. The search takes time in proportion.
 const MAX_SUGGESTED_BYTES: usize = 200;
 
+/// How far the records may lag behind the requested time: this many windows, plus a margin.
+const TOLERATED_LAG_WINDOWS: u64 = 3;
+const TOLERATED_LAG_MARGIN: Millis = Millis::from_secs(5);
+
+/// The number of recorded periods that an error lists.
+const MAX_LISTED_PERIODS: usize = 3;
+
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route(routes::WHY, get(get_why))
 }
@@ -143,25 +150,27 @@ async fn explain_past(
 /// Checks that the control loop was running and being recorded at `at`. The error states what is available.
 fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), ApiError> {
     let oldest = recorded.oldest_window.unwrap_or_default();
-    let tolerated_lag = window.times(3).plus(Millis::from_secs(5));
+    let tolerated_lag = window.times(TOLERATED_LAG_WINDOWS).plus(TOLERATED_LAG_MARGIN);
     // Reasons expire with their windows, so each period is cut off at the oldest stored window.
-    let periods = || {
-        recorded
-            .periods
-            .iter()
-            .map(|(since, until)| (oldest.max(*since), *until))
-            .filter(|(since, until)| since < until)
-    };
+    let periods: Vec<(UnixMillis, UnixMillis)> = recorded
+        .periods
+        .iter()
+        .map(|(since, until)| (oldest.max(*since), *until))
+        .filter(|(since, until)| since < until)
+        .collect();
     // Agreed time is a little behind the clock, so the newest period also covers the moments after its end.
-    let is_newest = |until| periods().next_back().is_some_and(|(_, newest)| newest == until);
+    let newest_end = periods.last().map(|(_, until)| *until);
+    let is_recorded = periods.iter().any(|&(since, until)| {
+        let covered_until = if Some(until) == newest_end { until.plus(tolerated_lag) } else { until };
+        (since..=covered_until).contains(&at)
+    });
     let nothing = format!("nothing was recorded at {}", format_date(at));
-    let reaches_time =
-        |until: UnixMillis| at <= until || (is_newest(until) && at <= until.plus(tolerated_lag));
-    if !periods().any(|(since, until)| since <= at && reaches_time(until)) {
-        let available = periods()
+    if !is_recorded {
+        let available = periods
+            .iter()
             .rev()
-            .take(3)
-            .map(|(since, until)| format!("{} to {}", format_date(since), format_date(until)));
+            .take(MAX_LISTED_PERIODS)
+            .map(|(since, until)| format!("{} to {}", format_date(*since), format_date(*until)));
         let available = Vec::from_iter(available).join(", and ");
         let covered = if available.is_empty() { "no time yet" } else { &available };
         return Err(ApiError::NotFound(format!("{nothing}; the records cover {}", covered)));

@@ -44,6 +44,8 @@ struct WindowsQuery {
     until: Option<UnixMillis>,
 }
 
+/// Serves the stored statistics of some metrics for each window of a period. `metrics` is separated by
+/// newlines, and `statistics` by commas. Without `statistics`, all are served.
 async fn get_windows(
     sources: OnCallSources,
     query: Result<Query<WindowsQuery>, QueryRejection>,

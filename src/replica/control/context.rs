@@ -70,8 +70,15 @@ pub(super) struct ControlInputs {
 impl ControlContext {
     /// Builds the control task and its input channels, giving each component the handles that it needs.
     pub(super) fn into_control(self, driver: CycleDriver, feed: Feed) -> (ControlTask, ControlInputs) {
-        let Self { committee, me, requests, events, consensus, links, monitor, submissions, .. } = self;
         let Self {
+            committee,
+            me,
+            requests,
+            events,
+            consensus,
+            links,
+            monitor,
+            submissions,
             store,
             feed: feed_sender,
             published,

@@ -72,11 +72,12 @@ impl OnCallRecorder {
         // Replayed entries were already posted before the restart.
         if !is_replaying {
             problems.post_entries(&record.entries, state.genesis());
-            // Entries that arose between blocks, such as the start of a page, are stored with this block.
+            // Entries that arose between blocks, such as the start of a page, are appended to this block's.
             for mut entry in problems.entries.drain(..) {
                 entry.height = folded.block.height();
                 entry.ordinal = u32::try_from(record.entries.len()).unwrap_or(u32::MAX);
                 entry.time_ms = state.now().unwrap_or_default();
+                // An entry about a policy is also listed under that policy's target.
                 let policy = entry.policies.first().and_then(|name| state.genesis().policy_index(name));
                 let action = policy.and_then(|index| state.genesis().policies[index].action.as_ref());
                 entry.targets.extend(action.map(|action| action.target.to_string()));
@@ -93,7 +94,8 @@ impl OnCallRecorder {
         problems.watch.record_head(now);
     }
 
-    /// Renews the list of problems and the fields of the status that summarize it, if that is due.
+    /// Recomputes the replica's problems, if that is due. It collects the faults of all components, decides
+    /// which of them page, and publishes the result to the status, the API and the pager.
     pub(super) fn update_problems(
         &mut self,
         cycle: &Cycle,
@@ -110,7 +112,7 @@ impl OnCallRecorder {
             status.snapshot().sources.iter().filter_map(|row| Some((row.source.as_ref()?, row.accepted)));
         problems.watch.record_sources(accepted_by_source, status.catalog(), &state.genesis().parameters, now);
 
-        // A review visits every policy, so it has a separate, slower schedule.
+        // A review decides which policies should page. It visits every policy, so it has a slower schedule.
         if problems.reviews.is_due(now.elapsed) {
             problems.reviews.record_review(state.genesis().policies.len(), now.elapsed);
             let late_loss_entries = with_local_facts(&self.agents, status, |local| {

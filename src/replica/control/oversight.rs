@@ -38,7 +38,7 @@ pub(super) struct DrillAndHealthTracker {
     injected_fault: watch::Sender<Option<DrillFault>>,
     vitals: HealthTrends,
     /// The time when the health indicators were last measured.
-    measured: UnixMillis,
+    last_measured_at: UnixMillis,
     journal_dir: PathBuf,
 }
 
@@ -55,13 +55,14 @@ impl DrillAndHealthTracker {
             drill: None,
             injected_fault,
             vitals: HealthTrends::default(),
-            measured: now,
+            last_measured_at: now,
             journal_dir,
         }
     }
 
     /// Records a new block's throughput and latencies, and starts a drill that the block begins.
     /// `since_close` returns the time since a cycle's window closed.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other changes are not measured")]
     pub(super) fn on_block_folded(
         &mut self,
         folded: &FoldedBlock,
@@ -69,30 +70,39 @@ impl DrillAndHealthTracker {
         since_close: impl Fn(CycleNumber) -> Millis,
         now: UnixMillis,
     ) {
-        let parameters = state.genesis().parameters;
         self.pace.record_commit(&folded.block, now);
         for change in &folded.changes {
-            if let FoldChange::WindowClosed(closed) = change {
-                self.pace.record_cycle(now.since(closed.window.end_time(parameters.window)), now);
-            } else if let FoldChange::PlanLogged(plan) = change {
-                self.pace.record_logged_plan(since_close(plan.document().seq), now);
-            } else if let FoldChange::PlanRefused { why: PlanRefusal::Late, .. } = change {
-                self.pace.record_late_plan(now);
-            } else if let FoldChange::Conduct(fact) = change
-                && let ConductFact::DrillBegan { .. } = **fact
-                && let Some(record) = state.conduct().and_then(ConductState::drill)
-                && now.since(record.began_ms) <= parameters.window.times(2).plus(parameters.deadline)
-            {
-                // Only a recent start counts. A replica that is catching up must not inject the fault of an
-                // old drill.
-                self.drill =
-                    Some((LocalDrill::start(self.me, record.clone(), &self.pace, now), Stopwatch::start()));
+            match change {
+                FoldChange::WindowClosed(closed) => {
+                    let window_end = closed.window.end_time(state.genesis().parameters.window);
+                    self.pace.record_cycle(now.since(window_end), now);
+                }
+                FoldChange::PlanLogged(plan) => {
+                    self.pace.record_logged_plan(since_close(plan.document().seq), now);
+                }
+                FoldChange::PlanRefused { why: PlanRefusal::Late, .. } => self.pace.record_late_plan(now),
+                FoldChange::Conduct(fact) if matches!(**fact, ConductFact::DrillBegan { .. }) => {
+                    self.start_drill_if_recent(state, now);
+                }
+                _ => {}
             }
         }
     }
 
-    /// Advances the drill. If its injected fault has changed, sends it to consensus, the store and the ingest
-    /// endpoint.
+    /// Starts the fault drill that is running according to `state`, unless it began long ago. A replica that
+    /// is catching up must not inject the fault of an old drill.
+    fn start_drill_if_recent(&mut self, state: &ReplicatedState, now: UnixMillis) {
+        let Some(record) = state.conduct().and_then(ConductState::drill) else { return };
+        let parameters = state.genesis().parameters;
+        let max_age = parameters.window.times(2).plus(parameters.deadline);
+        if now.since(record.began_ms) <= max_age {
+            let drill = LocalDrill::start(self.me, record.clone(), &self.pace, now);
+            self.drill = Some((drill, Stopwatch::start()));
+        }
+    }
+
+    /// Advances the fault drill, if one is running. If the fault to inject has changed, sends it to
+    /// consensus, the store and the ingest endpoint.
     pub(super) async fn update_drill(
         &mut self,
         state: &ReplicatedState,
@@ -130,15 +140,18 @@ impl DrillAndHealthTracker {
         now: UnixMillis,
     ) -> Option<Vec<Vital>> {
         let genesis = state.genesis();
-        // If the clock was set back, `now` is before this range, and a measurement is due at once.
-        if (self.measured..self.measured.plus(genesis.parameters.window)).contains(&now) {
+        let previous = self.last_measured_at;
+        let was_clock_set_back = now < previous;
+        let is_due = was_clock_set_back || now >= previous.plus(genesis.parameters.window);
+        if !is_due {
             return None;
         }
+        self.last_measured_at = now;
         let disk = rustix::fs::statvfs(&self.journal_dir).ok();
         let inputs = HealthMeasurementInputs {
             consensus,
             links,
-            commit_time: self.pace.median_commit_latency(std::mem::replace(&mut self.measured, now)),
+            commit_time: self.pace.median_commit_latency(previous),
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             clock_tolerance: genesis.parameters.clock_tolerance(genesis.rules),
         };

@@ -38,15 +38,17 @@ pub(super) struct OwnWatcher {
 }
 
 impl OwnWatcher {
-    /// Reads the watcher's report, and restores which of the replica's pages it covered before the restart.
+    /// Reads the report of the watcher, the process beside this replica that checks pipelines and sends its
+    /// own pages. Also restores which of the replica's pages the watcher's pages covered before the restart.
     pub(super) fn new(data_dir: &std::path::Path, memory: &PagingMemory, now: UnixMillis) -> Self {
-        // The watcher gets time for its first report, unless it was already down. Only a report may end that
-        // page.
+        // The watcher's silence normally counts from this start. If it was already paging as down, only a new
+        // report may end that page, so the silence counts from time zero.
         let was_down = memory.paging_problems().any(|problem| problem.kind == ProblemKind::WatcherDown);
         let mut watcher = Self {
             path: data_dir.join(REPORT_FILE),
             started: if was_down { UnixMillis::ZERO } else { now },
             report: None,
+            // The times are relative to the start of this process, so these count as covered just now.
             joined: memory.joined_pages().map(|key| (key.clone(), Millis::ZERO)).collect(),
         };
         watcher.refresh();
@@ -76,7 +78,8 @@ impl OwnWatcher {
         }
     }
 
-    /// Removes the replica's pages and warnings that the watcher's pages cover, so that one cause pages once.
+    /// Removes the replica's pages and warnings that a page of the watcher already covers, so that one cause
+    /// pages once. The watcher is the process beside this replica that checks pipelines.
     pub(super) fn join(&mut self, incidents: &mut Incidents, genesis: Option<&Genesis>, now: Moment) {
         // This replica has no watcher.
         if self.report.is_none() {
@@ -102,9 +105,9 @@ impl OwnWatcher {
         self.joined.keys().cloned().collect()
     }
 
-    /// Returns whether a page about the watcher or from it already covers the incident with this key, which
-    /// is `[warning/]KIND[/NAME]`. Only incidents that concern a remedy, a policy that acts on the watcher's
-    /// gauges, can be covered.
+    /// Returns whether a page about the watcher (the process that checks pipelines) or from it already covers
+    /// the replica's incident with this key, which is `[warning/]KIND[/NAME]`. Only incidents that concern a
+    /// remedy, a policy that acts on the watcher's gauges, can be covered.
     fn is_covered(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
         let key = key.strip_prefix("warning/").unwrap_or(key);
         let (kind, name) = key.split_once('/').unwrap_or((key, ""));
@@ -126,8 +129,8 @@ impl OwnWatcher {
         } else if kind_is(ProblemKind::TargetUnreadable) || kind_is(ProblemKind::PatternUnlisted) {
             // The name is a target or a pattern, which cannot be read during its engine's outage. It starts
             // with the type of that engine.
-            let is_in_engine =
-                |policy: &Policy| target_of(policy).split('/').next() == name.split('/').next();
+            let engine_type = name.split('/').next();
+            let is_in_engine = |policy: &Policy| target_of(policy).split('/').next() == engine_type;
             remedies.any(|policy| is_in_engine(policy) && has_page(policy, IncidentScope::Outage))
         } else if kind_is(ProblemKind::UntrackedPause) {
             // The name is a target, and the watcher already pages for its pipeline.
@@ -145,8 +148,8 @@ impl OwnWatcher {
         }
     }
 
-    /// Returns whether the watcher has a page of this scope for the pipeline or engine whose gauge `remedy`
-    /// reads.
+    /// Returns whether the watcher (the process that checks pipelines) has an open page of this scope for the
+    /// pipeline or engine that the policy `remedy` reads its gauge for.
     fn has_page(&self, remedy: &Policy, scope: IncidentScope, now: UnixMillis) -> bool {
         let attribute = |key| {
             remedy
@@ -167,8 +170,9 @@ impl OwnWatcher {
         let pipeline = attribute("pipeline");
         // A remedy that names no engine matches all. A page about one pipeline must also match by name.
         pages.any(|page| {
-            engine.as_ref().is_none_or(|engine| *engine == page.engine)
-                && (scope != IncidentScope::Pipeline || pipeline.as_ref() == Some(&page.name))
+            let engine_matches = engine.as_ref().is_none_or(|engine| *engine == page.engine);
+            let name_matches = scope != IncidentScope::Pipeline || pipeline.as_ref() == Some(&page.name);
+            engine_matches && name_matches
         })
     }
 }

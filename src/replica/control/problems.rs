@@ -25,7 +25,7 @@ use quorate_explain::{
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_pager::{Assessment, PageLinks, Pager, Sender, StateFile, host_name};
 use quorate_runtime::clock::{Stopwatch, steady_clock};
-use quorate_types::{Digest, KeyId, Millis, ReplicaIndex, TargetId};
+use quorate_types::{Digest, KeyId, Millis, ReplicaIndex, TargetId, UnixMillis};
 
 /// How often the list is renewed while nothing urgent changes. Renewing it visits every target.
 const RENEWAL_INTERVAL: Millis = Millis::from_secs(1);
@@ -62,8 +62,14 @@ pub(super) struct ProblemState {
     pub(super) entries: Vec<HistoryEntry>,
 }
 
-/// The reasons for not being ready, the state of each link, and the number of alarms and proofs.
-type UrgentFacts = (Vec<NotReadyReason>, Vec<(bool, bool)>, usize);
+/// The parts of the status whose change renews the list of problems at once.
+#[derive(Debug, PartialEq, Eq)]
+struct UrgentFacts {
+    not_ready_reasons: Vec<NotReadyReason>,
+    /// For each peer, whether it is connected and whether it has stopped voting.
+    peer_states: Vec<(bool, bool)>,
+    alarm_and_evidence_count: usize,
+}
 
 impl ProblemHandle {
     /// Continues from the state in `data_dir`, and starts to deliver its pages.
@@ -75,21 +81,7 @@ impl ProblemHandle {
     ) -> Self {
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
         let file = StateFile::read(data_dir);
-        let memory = match file.sender_state::<PagingMemory>() {
-            // The file comes from a backup, so its pages must be confirmed again.
-            Some(memory) if file.is_restored() => memory.restored(),
-            Some(memory) => memory,
-            // Without saved state, import the lists of names that an earlier release may have left.
-            None => {
-                let read_and_remove = |name: &str| {
-                    let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
-                    // Remove the list, because it would be out of date if it were ever read again.
-                    drop(fs::remove_file(data_dir.join(name)));
-                    text
-                };
-                PagingMemory::from_name_lists(read_and_remove, now.wall)
-            }
-        };
+        let memory = load_paging_memory(&file, data_dir, now.wall);
         let paging = memory.paging_problems().map(|page| (page.key(), page.clone())).collect();
         let mut watch = ProblemWatch::new(&identity.me.to_string(), settings.page_after, memory, now);
 
@@ -102,6 +94,7 @@ impl ProblemHandle {
         };
 
         let mut watcher = OwnWatcher::new(data_dir, watch.memory(), now.wall);
+        // There is no replicated state and no list of problems yet, so this has only the stored pages.
         let first_assessment = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
         let pager = Pager::start(settings.delivery.clone(), sender, file, first_assessment);
         shared.set_has_destinations(pager.has_destinations());
@@ -137,11 +130,11 @@ impl ProblemState {
     /// Returns whether the list of problems must be renewed now, and if so records the renewal. That is the
     /// case if the list is old, an urgent fact has changed, or a review of the policies is due.
     pub(super) fn start_renewal(&mut self, status: &StatusSnapshot) -> bool {
-        let urgent_facts = (
-            status.not_ready.iter().map(|not_ready| not_ready.reason).collect(),
-            status.peers.iter().map(|peer| (peer.connected, peer.not_voting)).collect(),
-            status.alarms.len() + status.evidence.len(),
-        );
+        let urgent_facts = UrgentFacts {
+            not_ready_reasons: status.not_ready.iter().map(|not_ready| not_ready.reason).collect(),
+            peer_states: status.peers.iter().map(|peer| (peer.connected, peer.not_voting)).collect(),
+            alarm_and_evidence_count: status.alarms.len() + status.evidence.len(),
+        };
         let now = self.stopwatch.elapsed();
         let is_current = self
             .renewed
@@ -201,23 +194,47 @@ impl ProblemState {
         self.pager.publish(assess(&mut self.watch, &mut self.watcher, &problems, Some(state), links, now));
         self.shared.publish_incidents(self.watcher.incidents(now.wall));
 
-        // Compare with the previous pages. Each page that continues is removed from `ended`.
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
-        let mut ended =
-            std::mem::replace(&mut self.paging, pages.map(|page| (page.key(), page.clone())).collect());
-        let started = Vec::from_iter(
-            self.paging.iter().filter(|(key, _)| ended.remove(key).is_none()).map(|(_, page)| page),
-        );
-        // Two kinds of page stay out of the history: an outage, which has its own entry, and a local problem,
-        // which other replicas could not confirm.
-        let changes =
-            started.iter().map(|page| (*page, true)).chain(ended.values().map(|page| (page, false)));
-        let recorded =
-            changes.filter(|(page, _)| page.level() != ServiceLevel::Holding && !page.kind.is_local());
-        let entries =
-            Vec::from_iter(recorded.map(|(page, has_started)| HistoryEntry::for_page(page, has_started)));
+        let current: BTreeMap<_, _> = pages.map(|page| (page.key(), page.clone())).collect();
+        let previous = &self.paging;
+        // Two kinds of page stay out of the history: an outage (the level `Holding`), which has its own
+        // entry, and a local problem, which other replicas could not confirm.
+        let is_recorded = |page: &Problem| page.level() != ServiceLevel::Holding && !page.kind.is_local();
+        let mut entries = Vec::new();
+        for (key, page) in &current {
+            if !previous.contains_key(key) && is_recorded(page) {
+                let has_started = true;
+                entries.push(HistoryEntry::for_page(page, has_started));
+            }
+        }
+        for (key, page) in previous {
+            if !current.contains_key(key) && is_recorded(page) {
+                let has_started = false;
+                entries.push(HistoryEntry::for_page(page, has_started));
+            }
+        }
+        self.paging = current;
         self.add_entries(entries);
         self.shared.publish(problems);
+    }
+}
+
+/// Returns the open pages and timers that an earlier process has saved in `file`.
+fn load_paging_memory(file: &StateFile, data_dir: &Path, now: UnixMillis) -> PagingMemory {
+    match file.sender_state::<PagingMemory>() {
+        // The file comes from a backup, so its pages must be confirmed again.
+        Some(memory) if file.is_restored() => memory.restored(),
+        Some(memory) => memory,
+        // Without saved state, import the lists of names that an earlier release may have left.
+        None => {
+            let read_and_remove = |name: &str| {
+                let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
+                // Remove the list, because it would be out of date if it were ever read again.
+                drop(fs::remove_file(data_dir.join(name)));
+                text
+            };
+            PagingMemory::from_name_lists(read_and_remove, now)
+        }
     }
 }
 

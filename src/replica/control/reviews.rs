@@ -21,7 +21,8 @@ impl ReviewSchedule {
         self.due = Some(Millis::ZERO);
     }
 
-    /// Requests a review for a closed window. It is immediate, unless the replica is catching up.
+    /// Schedules the check of which policies should page (a "review") after a window has closed. It is due at
+    /// once, unless the replica is catching up on old windows, in which case reviews are spaced out.
     pub(super) fn request_for_window(
         &mut self,
         closed: WindowIndex,

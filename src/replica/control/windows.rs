@@ -65,10 +65,11 @@ impl WindowCloser {
         self.closings.pop_front();
         let is_under_old_policies = self.closings_under_old_policies > 0;
         self.closings_under_old_policies = self.closings_under_old_policies.saturating_sub(1);
-        if let Some(WindowResult { unseen, .. }) = &mut closed {
+        if is_under_old_policies && let Some(WindowResult { unseen: losses, .. }) = &mut closed {
             // A loss among the sources that the old policies did not name may affect a source that the new
-            // ones do, so it counts as a possible loss for every source.
-            unseen.anything |= (unseen.others || unseen.unheard_others) && is_under_old_policies;
+            // ones do, so it counts as a possible loss for every source (`anything`).
+            let has_loss_in_unnamed_sources = losses.others || losses.unheard_others;
+            losses.anything |= has_loss_in_unnamed_sources;
         }
         closed
     }

@@ -86,44 +86,55 @@ impl LocalDrill {
         if self.report.is_over {
             return;
         }
-        let ClusterProgress { links, agreed_time, window } = cluster;
-        let DrillRecord { request, drill, .. } = &self.record;
-
         // A replica that injects the fault stops if the rest of the cluster fails too. There may then be no
         // quorum left to end the drill.
-        if drill.replicas.contains(&self.me) {
-            for link in links.peers.iter().filter(|link| !drill.replicas.contains(&link.peer)) {
-                let (frame_count, last_frame_at) =
-                    self.peer_activity.entry(link.peer).or_insert((link.received_frames, elapsed));
-                if *frame_count != link.received_frames {
-                    *frame_count = link.received_frames;
-                    *last_frame_at = elapsed;
-                }
-                // A peer sends a report in every window, so two windows without a frame mean that it has
-                // failed.
-                let is_silent = elapsed > last_frame_at.plus(window.times(2)).plus(SILENCE_MARGIN);
-                if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
-                    self.report.ended_for = Some(format!("the replica lost contact with {}", link.peer));
-                }
-            }
-
-            // Agreed time advances with every window, as long as consensus works.
-            if agreed_time != self.agreed_time {
-                self.agreed_time = agreed_time;
-                self.agreed_time_changed_at = elapsed;
-            }
-            if elapsed > self.agreed_time_changed_at.plus(window.times(3)).plus(SILENCE_MARGIN) {
-                self.report
-                    .ended_for
-                    .get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
-            }
+        if self.record.drill.replicas.contains(&self.me) {
+            self.abort_if_peer_fails(elapsed, cluster);
+            self.abort_if_consensus_stalls(elapsed, cluster);
         }
 
+        let DrillRecord { request, drill, .. } = &self.record;
         let is_still_logged = logged_drill.is_some_and(|logged_drill| logged_drill.request == *request);
         self.report.is_over =
             !is_still_logged || elapsed >= drill.lasts_ms || self.report.ended_for.is_some();
         self.report.during =
             pace.summarize(self.started_at..self.started_at.plus(elapsed.min(drill.lasts_ms)));
+    }
+
+    /// Records a reason to end the drill if a peer outside the drill is disconnected or silent. `elapsed` is
+    /// the time since the drill started.
+    fn abort_if_peer_fails(&mut self, elapsed: Millis, cluster: ClusterProgress<'_>) {
+        // A peer sends a report in every window, so two windows without a frame mean that it has failed.
+        let silence_timeout = cluster.window.times(2).plus(SILENCE_MARGIN);
+        let drilled = &self.record.drill.replicas;
+        for link in cluster.links.peers.iter().filter(|link| !drilled.contains(&link.peer)) {
+            let (frame_count, last_frame_at) =
+                self.peer_activity.entry(link.peer).or_insert((link.received_frames, elapsed));
+            if *frame_count != link.received_frames {
+                *frame_count = link.received_frames;
+                *last_frame_at = elapsed;
+            }
+            let is_silent = elapsed > last_frame_at.plus(silence_timeout);
+            let is_disconnected = link.sending_since.is_none() || link.receiving_since.is_none();
+            if is_silent || is_disconnected {
+                self.report.ended_for = Some(format!("the replica lost contact with {}", link.peer));
+            }
+        }
+    }
+
+    /// Records a reason to end the drill if the agreed time has not advanced for three windows. It advances
+    /// with every window while consensus works. `elapsed` is the time since the drill started.
+    fn abort_if_consensus_stalls(&mut self, elapsed: Millis, cluster: ClusterProgress<'_>) {
+        if cluster.agreed_time != self.agreed_time {
+            self.agreed_time = cluster.agreed_time;
+            self.agreed_time_changed_at = elapsed;
+        }
+        let stall_timeout = cluster.window.times(3).plus(SILENCE_MARGIN);
+        if elapsed > self.agreed_time_changed_at.plus(stall_timeout) {
+            self.report
+                .ended_for
+                .get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
+        }
     }
 
     pub(crate) fn active_fault(&self) -> Option<&DrillFault> {
@@ -145,11 +156,11 @@ impl LocalDrill {
                 let is_cut = |peer: &ReplicaIndex| peers.is_empty() || peers.contains(peer);
                 // Incoming frames are dropped too, but only if a link to a replica outside the drill remains.
                 // Otherwise the end of the drill would never arrive.
-                let is_deaf =
+                let drops_incoming_frames =
                     size.indices().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
                 InjectedFaults {
                     cut: size.indices().filter(|peer| *peer != self.me && is_cut(peer)).collect(),
-                    is_deaf,
+                    is_deaf: drops_incoming_frames,
                     ..none
                 }
             }

@@ -92,9 +92,11 @@ impl PerformanceHistory {
     /// Returns throughput and latency over the whole seconds of a period, limited to the part in which this
     /// replica was running.
     pub(crate) fn summarize(&self, period: Range<UnixMillis>) -> DrillMeasurements {
-        // Without any measurements, `u64::MAX` makes the range of seconds empty.
-        let first =
-            self.seconds.keys().next().map_or(u64::MAX, |first| unix_second(period.start).max(*first));
+        // `self.seconds` has the measurements of each Unix second in which this replica has recorded any.
+        let first = match self.seconds.first_key_value() {
+            Some((first_measured, _)) => unix_second(period.start).max(*first_measured),
+            None => u64::MAX, // This makes the range below empty.
+        };
         let end = unix_second(period.end).max(first);
         let seconds = || self.seconds.range(first..end).map(|(_, second)| second);
         let mut commits: Vec<Millis> = seconds().flat_map(|second| &second.commits).copied().collect();

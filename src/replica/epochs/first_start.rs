@@ -39,8 +39,8 @@ pub(crate) async fn check_first_start(
     Err(missing_journal_error(member, format!("its peers {}", peers.join(", "))))
 }
 
-/// Checks that the replica has not run in the newest epoch, like [`check_first_start`], but uses only the
-/// local record of its starts and does not ask peers.
+/// Fails if the local record of starts shows that the replica has already run in the newest epoch, whose
+/// journal is missing. It could then sign twice. This does not ask the peers.
 pub(crate) fn check_first_start_locally(
     config: &ReplicaConfig,
     member: &Membership,
@@ -74,18 +74,19 @@ pub(crate) fn record_start(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Res
 /// another key.
 fn last_started_epoch(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
     let path = data_dir.join(START_RECORD_FILE);
-    // The file contains `EPOCH KEY_ID`.
-    let epoch = match fs::read_to_string(&path) {
-        Ok(text) => match text.trim().split_once(' ').and_then(|(epoch, id)| Some((epoch.parse().ok()?, id)))
-        {
-            Some((epoch, id)) if id == key.id().to_string() => Ok(Epoch::new(epoch)),
-            Some(_) => Ok(Epoch::ZERO),
-            None => Err(io::Error::other("the file does not contain an epoch and a key ID")),
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Epoch::ZERO),
-        Err(error) => Err(error),
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Epoch::ZERO),
+        Err(error) => return Err(ReplicaError::Unreadable { path, error }),
     };
-    epoch.map_err(|error| ReplicaError::Unreadable { path, error })
+    // The file contains `EPOCH KEY_ID`.
+    if let Some((epoch, key_id)) = text.trim().split_once(' ')
+        && let Ok(epoch) = epoch.parse()
+    {
+        return Ok(if key_id == key.id().to_string() { Epoch::new(epoch) } else { Epoch::ZERO });
+    }
+    let error = io::Error::other("the file does not contain an epoch and a key ID");
+    Err(ReplicaError::Unreadable { path, error })
 }
 
 /// Returns the peers that have seen this replica in the epoch, if there are enough to prove that it ran.
@@ -109,7 +110,9 @@ async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membershi
     let needed = member.epochs.chain.peers_needed_to_prove_journal_loss();
     let mut confirming = Vec::new();
     while confirming.len() < needed && confirming.len() + answers.len() >= needed {
-        confirming.extend(answers.join_next().await?.ok().flatten());
+        if let Ok(Some(peer)) = answers.join_next().await? {
+            confirming.push(peer);
+        }
     }
     confirming.sort();
     (confirming.len() >= needed).then_some(confirming)

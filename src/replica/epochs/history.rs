@@ -48,7 +48,7 @@ pub struct EpochHistory {
 pub(crate) struct EnteredEpoch {
     pub(crate) cycle_config: CycleConfig,
     pub(crate) opened: OpenedConsensus,
-    pub(crate) remembered: ControlRecoveryData,
+    pub(crate) recovered: ControlRecoveryData,
 }
 
 impl EpochHistory {
@@ -117,10 +117,12 @@ impl EpochHistory {
         self.data_dir.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
-    /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
-    /// continues with the next one. If the journal is missing, it is created only if the epoch is
-    /// `first_start`. Otherwise a missing journal makes this return `None`. `ended` is the final state of the
-    /// previous epoch, if it is in memory.
+    /// Opens the journal of the newest epoch. If that journal records the end of its epoch, continues with
+    /// the next one.
+    ///
+    /// A missing journal is created only for the epoch `first_start`, in which the caller has checked that
+    /// this replica has never run. For any other epoch, this returns `None`. `ended` is the previous epoch's
+    /// final state, if it is still in memory.
     pub(crate) fn enter_newest_epoch(
         &mut self,
         genesis: &Genesis,
@@ -136,18 +138,19 @@ impl EpochHistory {
             if first_start != Some(epoch) && is_journal_missing(&directory) {
                 return Ok(None);
             }
-            let (mut opened, mut remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
+            let (mut opened, mut recovered) = open_journal(consensus_config(&cycle_config), &directory)?;
             // An epoch after the first starts from the previous epoch's final state. Write that state if the
             // journal lacks it, which requires closing the journal first.
-            if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
+            if cycle_config.committee.origin().is_some() && recovered.checkpoint_record.is_none() {
                 drop(opened);
                 let reported = self.init_journal(&cycle_config, genesis, key, ended.take())?;
-                (opened, remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
-                remembered.reported = reported;
+                (opened, recovered) = open_journal(consensus_config(&cycle_config), &directory)?;
+                recovered.reported = reported;
             }
 
             // Unless the journal's checkpoint ends the epoch, this is the epoch to run.
-            let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::from_checkpoint_record)
+            let Some(ending) =
+                recovered.checkpoint_record.as_ref().and_then(EpochEndProof::from_checkpoint_record)
             else {
                 if cycle_config.genesis.rules.suspects_before_view_changes() {
                     opened.enable_suspicions();
@@ -162,7 +165,7 @@ impl EpochHistory {
                 } else {
                     opened.restrict_to_format_1()
                 };
-                return Ok(Some(EnteredEpoch { cycle_config, opened, remembered }));
+                return Ok(Some(EnteredEpoch { cycle_config, opened, recovered }));
             };
             drop(opened);
             self.record_own_ending(&ending)?;
@@ -187,28 +190,29 @@ impl EpochHistory {
         if !directory.exists() {
             return Ok(None);
         }
+        // The origin is the height and digest of the state from which the new epoch starts.
         let Some(origin) = config.committee.origin() else { return Ok(None) };
 
         // Prefer the final state in memory to reading the previous journal.
-        let remembered = match ended.filter(|ended| ended.record.checkpoint.height() == origin.height) {
-            Some(FinalState { record, signing_records: seals }) => {
-                ControlRecoveryData { base: Some(record), seals, ..ControlRecoveryData::default() }
-            }
-            None => {
-                open_journal(consensus_config(&previous), &directory).map(|(_, remembered)| remembered)?
-            }
+        let recovered = match ended.filter(|ended| ended.record.checkpoint.height() == origin.height) {
+            Some(FinalState { record, signing_records }) => ControlRecoveryData {
+                checkpoint_record: Some(record),
+                signing_records,
+                ..ControlRecoveryData::default()
+            },
+            None => open_journal(consensus_config(&previous), &directory).map(|(_, recovered)| recovered)?,
         };
         // An earlier report is only relevant if the window length is unchanged.
         let has_same_window = previous.genesis.parameters.window == config.genesis.parameters.window;
         let is_report =
             |record: &&SigningRecord| has_same_window && matches!(record, SigningRecord::Report { .. });
-        let last_report = remembered.seals.iter().rev().find(is_report).cloned();
+        let last_report = recovered.signing_records.iter().rev().find(is_report).cloned();
 
         // Use the checkpoint if it is the state that the new root names. Otherwise replay the blocks after
         // it.
-        let state = match remembered.base {
-            Some(base) if base.snapshot.id() == SnapshotId::from_origin(origin) => Some(base.snapshot),
-            _ => rebuild_cycle_at(origin.height, previous, &remembered)?.snapshot_in_chunks().ok(),
+        let state = match recovered.checkpoint_record {
+            Some(record) if record.snapshot.id() == SnapshotId::from_origin(origin) => Some(record.snapshot),
+            _ => rebuild_cycle_at(origin.height, previous, &recovered)?.snapshot_in_chunks().ok(),
         };
         // The replay gives another state if the previous journal lacks its last blocks.
         if let Some(state) = state.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
@@ -226,8 +230,12 @@ impl EpochHistory {
         key: &SecretKey,
     ) -> Result<Option<PreviousEpoch>, ReplicaError> {
         let committee = self.roots().newest_root().committee();
-        let previous = committee.epoch().previous().filter(|epoch| self.journal_path(*epoch).exists());
-        let Some((epoch, origin)) = previous.zip(committee.origin()) else { return Ok(None) };
+        let Some(epoch) = committee.epoch().previous() else { return Ok(None) };
+        // The current epoch's origin is the last state of the previous one.
+        let Some(origin) = committee.origin() else { return Ok(None) };
+        if !self.journal_path(epoch).exists() {
+            return Ok(None);
+        }
         let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
         let consensus = consensus_config(&config);
         let directory = self.journal_path(epoch);
@@ -242,8 +250,12 @@ impl EpochHistory {
     /// Removes the journal from two epochs ago. The previous epoch's journal is kept so that the current
     /// epoch can be initialized again.
     fn remove_old_journal(&self, started: Epoch) {
-        let old = started.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
-        let Some(path) = old.map(|old| self.journal_path(old)).filter(|path| path.exists()) else { return };
+        let Some(old) = started.previous().and_then(Epoch::previous) else { return };
+        let path = self.journal_path(old);
+        // The first epoch is 1.
+        if old == Epoch::ZERO || !path.exists() {
+            return;
+        }
         if let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -258,12 +270,12 @@ impl EpochHistory {
 pub(crate) fn rebuild_cycle_at(
     height: Height,
     config: CycleConfig,
-    remembered: &ControlRecoveryData,
+    recovered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
-    let mut cycle = restore_cycle(config, remembered)?;
+    let mut cycle = restore_cycle(config, recovered)?;
     // Only the state is wanted, so the cycle signs nothing and its outputs are discarded.
     cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
-    for committed in remembered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
+    for committed in recovered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
         cycle.commit(&committed.block);
         while cycle.poll_output().is_some() {}
     }
@@ -273,14 +285,14 @@ pub(crate) fn rebuild_cycle_at(
 /// Restores the control cycle from the journal's newest checkpoint.
 pub(crate) fn restore_cycle(
     config: CycleConfig,
-    remembered: &ControlRecoveryData,
+    recovered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
     let mut cycle = Cycle::new(config).expect("the genesis was checked");
-    if let Some(CheckpointRecord { checkpoint, snapshot }) = &remembered.base {
+    if let Some(CheckpointRecord { checkpoint, snapshot }) = &recovered.checkpoint_record {
         let unreadable = |error| ReplicaError::Snapshot { height: checkpoint.height(), error };
         // The previous epoch's feed has verified plans, which are reused instead of verified again.
         let verified_plan =
-            |target: &TargetId| remembered.previous_feed.as_ref()?.plans(target)?.back().cloned();
+            |target: &TargetId| recovered.previous_feed.as_ref()?.plans(target)?.back().cloned();
         cycle.install_reusing(&snapshot.to_bytes(), &verified_plan).map_err(unreadable)?;
     }
     Ok(cycle)
@@ -304,11 +316,20 @@ fn open_journal(
 ) -> Result<(OpenedConsensus, ControlRecoveryData), ReplicaError> {
     let (opened, RecoveredHistory { notes, base, blocks, torn }) =
         task::open(core, directory, random_salt()?)?;
-    let seals = notes.iter().map(|note| borsh::from_slice(note)).collect::<Result<_, _>>();
+    let signing_records = notes.iter().map(|note| borsh::from_slice(note)).collect::<Result<_, _>>();
     let unknown =
         |_| StartError::Journal { folder: directory.to_owned(), error: HistoryOpenError::UnknownEntry };
-    let seals = seals.map_err(unknown)?;
-    Ok((opened, ControlRecoveryData { base, seals, blocks, torn, ..ControlRecoveryData::default() }))
+    let signing_records = signing_records.map_err(unknown)?;
+    Ok((
+        opened,
+        ControlRecoveryData {
+            checkpoint_record: base,
+            signing_records,
+            blocks,
+            torn,
+            ..ControlRecoveryData::default()
+        },
+    ))
 }
 
 fn random_salt() -> Result<Salt, ReplicaError> {

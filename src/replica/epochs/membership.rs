@@ -119,7 +119,8 @@ impl Membership {
         named.unwrap_or_else(|| config.peers.clone())
     }
 
-    /// Closes an epoch that has lost its quorum (rule CONS-E4).
+    /// Closes an epoch that has lost its quorum, so that this replica signs nothing more in it (rule
+    /// CONS-E4). Returns the statement of its newest committed block and state, which a recovery needs.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if the journal cannot be used, `epoch` is not the newest epoch, or the record
@@ -128,12 +129,12 @@ impl Membership {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
         let entered =
             self.open_existing_epoch()?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
-        let EnteredEpoch { cycle_config, opened, remembered } = entered;
+        let EnteredEpoch { cycle_config, opened, recovered } = entered;
         if cycle_config.committee.epoch() != epoch {
             return Err(cannot("it is in a different epoch"));
         }
         // An epoch after the first has its initial state as a checkpoint in the journal.
-        if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
+        if cycle_config.committee.origin().is_some() && recovered.checkpoint_record.is_none() {
             return Err(cannot("it does not have the epoch's initial state"));
         }
         if opened.committed_height() == Height::ZERO {
@@ -143,7 +144,7 @@ impl Membership {
             ));
         }
         let state =
-            rebuild_cycle_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
+            rebuild_cycle_at(opened.committed_height(), cycle_config, &recovered)?.snapshot_in_chunks();
         let state = state.map_err(|_| cannot("its state is too large to transfer to other replicas"))?;
         let closing = opened.close(state.id())?;
         closing.ok_or_else(|| cannot("its journal was lost, so it has no record of what it signed"))
@@ -198,8 +199,9 @@ impl Membership {
         self.open_newest_epoch(None, &mut None)
     }
 
-    /// Opens the newest epoch like [`EpochHistory::enter_newest_epoch`], and updates this membership to that
-    /// epoch.
+    /// Opens the newest epoch's journal, and updates this membership to that epoch. Returns `None` if the
+    /// journal is missing, unless the epoch is `first_start`, for which it is created. `ended` is the
+    /// previous epoch's final state, if it is still in memory.
     fn open_newest_epoch(
         &mut self,
         first_start: Option<Epoch>,
@@ -224,7 +226,7 @@ impl PendingMember {
     /// # Errors
     /// Returns [`ReplicaError`] if an ending cannot be written to disk.
     pub async fn wait_for_epoch(mut self) -> Result<Membership, ReplicaError> {
-        let mut logged_error = None;
+        let mut has_logged_error = false;
         loop {
             let mut has_advanced = false;
             for (key, address) in &self.others {
@@ -235,8 +237,8 @@ impl PendingMember {
                     Ok(answer) => answer,
                     Err(error) => {
                         // Log only the first failure, because the peers are polled every second.
-                        if logged_error.is_none() {
-                            logged_error = Some(error.to_string());
+                        if !has_logged_error {
+                            has_logged_error = true;
                             tracing::info!(
                                 target: LOG_TARGET,
                                 %error, "waiting for this replica's first epoch to start"

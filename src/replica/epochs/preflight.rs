@@ -17,12 +17,13 @@ pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
         }
         Participation::Member(_) | Participation::Appointed(_) => Ok(()),
     });
-    let url = config.database.as_ref().and_then(|url| DatabaseAddress::parse(url.reveal()).err());
-    file_check
-        .err()
-        .into_iter()
-        .chain(url.map(|error| ReplicaError::Store(StoreStartError::Url(error))))
-        .collect()
+    let mut errors = Vec::from_iter(file_check.err());
+    if let Some(url) = &config.database
+        && let Err(error) = DatabaseAddress::parse(url.reveal())
+    {
+        errors.push(ReplicaError::Store(StoreStartError::Url(error)));
+    }
+    errors
 }
 
 /// Returns the database's address with its warnings, unless there is no valid URL.

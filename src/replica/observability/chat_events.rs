@@ -16,7 +16,8 @@ const MAX_EVENT_AGE: Millis = Millis::from_secs(60);
 /// Returns the event for an entry, or `None` if the entry is not worth a message.
 pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis) -> Option<Event> {
     // An old entry means that the replica is catching up, and must not post it.
-    if now.since(entry.time_ms) > genesis.parameters.window.times(3).plus(MAX_EVENT_AGE) {
+    let max_age = genesis.parameters.window.times(3).plus(MAX_EVENT_AGE);
+    if now.since(entry.time_ms) > max_age {
         return None;
     }
     let history = || format!("quorate history --target {}", entry.targets.join(" "));

@@ -61,7 +61,8 @@ impl RecentHistory {
             contents.complete_since = contents.complete_since.max(oldest.time_ms);
         }
 
-        // Only an operator's request adds a pending signature, so ended ones are dropped at the next request.
+        // `contents.changes` has one signed request for each policy change that still waits for signatures.
+        // Only an operator's request can add one, so finished changes are dropped at the same time.
         let pending =
             || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
         for change in &folded.changes {

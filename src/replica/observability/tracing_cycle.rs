@@ -72,7 +72,8 @@ impl CycleTimes {
     fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
         // If one command closes several windows, only the newest gets a decision. So emit the previous
         // cycle's `observe` stage now, if it still waits for one.
-        if let Some((cycle, earlier)) = self.closed.iter_mut().next_back() {
+        let previous_cycle = self.closed.iter_mut().next_back();
+        if let Some((cycle, earlier)) = previous_cycle {
             self.tracer.record_under_root(self.cluster, *cycle, Vec::from_iter(earlier.observe.take()));
         }
         let close = closed.window.end_time(self.window);

@@ -35,7 +35,8 @@ pub(crate) struct KeyedApi {
 }
 
 impl KeyedApi {
-    /// Returns `None` if the root has no API address for this replica.
+    /// Returns the settings for serving the API to clients that authenticate with a key, or `None` if the
+    /// root has no API address for this replica.
     pub(crate) fn new(
         config: &ReplicaConfig,
         member: &Membership,
@@ -95,19 +96,23 @@ pub(crate) async fn serve(
 
 /// Retries until one of the addresses is free. Returns `None` if `stop` becomes true first.
 async fn bind(addresses: &[SocketAddr], mut stop: watch::Receiver<bool>) -> Option<TcpListener> {
-    let mut is_reported = false;
+    let mut has_logged_failure = false;
     loop {
         match TcpListener::bind(addresses).await {
             Ok(socket) => return Some(socket),
             // Log only the first failure.
-            Err(error) if !std::mem::replace(&mut is_reported, true) => tracing::error!(
-                target: LOG_TARGET,
-                "cannot listen on {}, so clients with keys cannot reach this replica: {error}; free the port, \
-                 or set `api_listen`", addresses[0]
-            ),
-            Err(_) => {}
+            Err(_) if has_logged_failure => {}
+            Err(error) => {
+                has_logged_failure = true;
+                tracing::error!(
+                    target: LOG_TARGET,
+                    "cannot listen on {}, so clients with keys cannot reach this replica: {error}; free the port, \
+                     or set `api_listen`", addresses[0]
+                );
+            }
         }
-        if tokio::time::timeout(LISTEN_RETRY, stop.wait_for(|stop| *stop)).await.is_ok() {
+        let was_stopped = tokio::time::timeout(LISTEN_RETRY, stop.wait_for(|stop| *stop)).await.is_ok();
+        if was_stopped {
             return None;
         }
     }

@@ -62,6 +62,7 @@ impl LineageFile {
         let mut last_save_succeeded = true;
         last_save_succeeded = save(&lineage, &path, IngestStateAtSave::Running, last_save_succeeded).await;
         let task = tokio::spawn(async move {
+            // The timeout expires once per interval, until the task is stopped.
             while tokio::time::timeout(SAVE_INTERVAL, &mut stopped).await.is_err() {
                 last_save_succeeded =
                     save(&lineage, &path, IngestStateAtSave::Running, last_save_succeeded).await;

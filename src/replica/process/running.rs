@@ -166,9 +166,8 @@ impl CrossEpochState {
         if self.saving.is_empty() {
             self.saving.spawn(self.origins.clone().save_on_change(config.data_dir.clone()));
         }
-        if std::mem::take(&mut self.needs_new_monitor)
-            || self.monitor_parameters != monitor_parameters(genesis)
-        {
+        if self.needs_new_monitor || self.monitor_parameters != monitor_parameters(genesis) {
+            self.needs_new_monitor = false;
             (self.monitor, self.ingest_endpoint, self.ingest_counters) = start_monitor(
                 genesis,
                 self.lineage.lineage.clone(),
@@ -230,12 +229,13 @@ impl ReplicaTasks {
         cross_epoch: &mut CrossEpochState,
         ended: Option<FinalState>,
     ) -> Result<Self, ReplicaError> {
-        let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter_epoch(config, ended).await?;
-        remembered.previous_feed = cross_epoch.feed.take().map(|feed| Arc::clone(&feed.borrow()));
+        let EnteredEpoch { cycle_config, opened, mut recovered } = member.enter_epoch(config, ended).await?;
+        recovered.previous_feed = cross_epoch.feed.take().map(|feed| Arc::clone(&feed.borrow()));
         let committee = Arc::clone(&cycle_config.committee);
         warn_if_interval_too_short(&cycle_config.genesis.parameters);
         cross_epoch.apply_genesis(&cycle_config.genesis, config).await;
-        // Do this at once, because telemetry that a replaced monitor acknowledges is never reported.
+        // Switch the ingest endpoint at once. `apply_genesis` may have replaced the monitor, and telemetry
+        // that the old one acknowledges is never reported.
         let (injected_fault, fault_receiver) = watch::channel(None);
         let endpoint = reject_during_drill(cross_epoch.ingest_endpoint.clone(), fault_receiver.clone());
         cross_epoch.servers.serve_telemetry(endpoint, cross_epoch.status.subscribe());
@@ -243,7 +243,7 @@ impl ReplicaTasks {
         // an older copy.
         let signed = opened.signed_slot();
         let at_start = EpochProgress { height: opened.committed_height(), is_closed: opened.is_closed() };
-        let database = connect_database(config, &cycle_config, member, signed, &mut remembered).await?;
+        let database = connect_database(config, &cycle_config, member, signed, &mut recovered).await?;
         let peers_listener = server::listen(config.listen).await?;
         let listener = cross_epoch.servers.listen(config, member).await?;
         let (links, inbox) = start_links(config, member, peers_listener)?;
@@ -263,10 +263,10 @@ impl ReplicaTasks {
             stop: stopping.clone(),
         };
         let (store, store_task) =
-            start_store(database, &cycle_config, remembered.height(), store_inputs).unzip();
+            start_store(database, &cycle_config, recovered.height(), store_inputs).unzip();
 
         let me = cycle_config.me;
-        let cycle = restore_cycle(cycle_config, &remembered)?;
+        let cycle = restore_cycle(cycle_config, &recovered)?;
         let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
         let feed = Feed::with_roots(member.epochs.roots().clone(), targets);
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
@@ -343,9 +343,16 @@ impl ReplicaTasks {
         let http = config.entrance.url(config.http);
         // After an epoch change, waiting requests must not see an empty state. After a restart, the replay can
         // take long, and the status should show that.
-        let (restoring, restored) = remembered.previous_feed.is_some().then(oneshot::channel).unzip();
-        remembered.restoring = restoring;
-        let control = spawn_on_dedicated_thread(ControlTask::run(cycle, feed, context, remembered, http));
+        let follows_epoch_change = recovered.previous_feed.is_some();
+        let restored = if follows_epoch_change {
+            // The control task drops the sender once it has published its state.
+            let (restoring, restored) = oneshot::channel();
+            recovered.restoring = Some(restoring);
+            Some(restored)
+        } else {
+            None
+        };
+        let control = spawn_on_dedicated_thread(ControlTask::run(cycle, feed, context, recovered, http));
         if let Some(restored) = restored {
             let _ = restored.await;
         }
@@ -367,11 +374,13 @@ impl ReplicaTasks {
         EpochProgress { height: self.status.borrow().height.max(self.at_start.height), ..self.at_start }
     }
 
-    /// Waits until the epoch ends or a task exits. This method is cancel safe.
+    /// Waits until a peer presents a proof that the epoch has ended, or one of the tasks exits, and returns
+    /// the reason. This method is cancel safe.
     pub(crate) async fn wait_for_exit(&mut self) -> ExitReason {
         let first_to_exit = tokio::select! {
             Ok(()) = self.peer_epoch_ending.changed() => {
-                return self.peer_epoch_ending.borrow_and_update().clone().map_or(ExitReason::Ended(None), ExitReason::PeerEnded);
+                let proof = self.peer_epoch_ending.borrow_and_update().clone();
+                return proof.map_or(ExitReason::Ended(None), ExitReason::PeerEnded);
             }
             ended = join_once(&mut self.control) => return self.exit_reason(ended).await,
             ended = join_once(&mut self.consensus) => match ended {
@@ -434,7 +443,8 @@ async fn join_task<T>(task: Option<JoinHandle<T>>) {
     }
 }
 
-/// Awaits the task's result. Never resolves if it was already joined or there is no task.
+/// Awaits the task's result, which is `None` if it panicked or was cancelled. Never resolves if it was
+/// already joined or there is no task.
 async fn join_once<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
     match task {
         Some(running) => {
@@ -511,6 +521,8 @@ type StoreTaskResult = Result<(), StoreStartError>;
 /// epoch that it may lack.
 type DatabaseSetup = (StoreConfig, Option<StoreWriter>, Option<PreviousEpoch>);
 
+/// Spawns the task that writes blocks to Postgres, and returns its channels and its handle. Returns `None` if
+/// the replica has no database. `height` is the journal's height at startup.
 fn start_store(
     database: Option<DatabaseSetup>,
     cycle: &CycleConfig,
@@ -565,7 +577,7 @@ async fn connect_database(
     cycle: &CycleConfig,
     member: &Membership,
     signed: Slot,
-    remembered: &mut ControlRecoveryData,
+    recovered: &mut ControlRecoveryData,
 ) -> Result<Option<DatabaseSetup>, ReplicaError> {
     let Some(url) = config.database.clone() else { return Ok(None) };
     let cluster = cycle.committee.cluster();
@@ -583,14 +595,14 @@ async fn connect_database(
         keep_days: config.database_keep_days,
         max_gb: config.database_max_gb,
         journal: member.epochs.journal_path(epoch),
-        journal_at_start: JournalPosition { epoch, signed, height: remembered.height() },
+        journal_at_start: JournalPosition { epoch, signed, height: recovered.height() },
     };
     let mut connection = connect_at_startup(&store).await?;
     // After an epoch change, the previous feed already has these documents.
-    if remembered.previous_feed.is_none()
+    if recovered.previous_feed.is_none()
         && let Some(writer) = &mut connection
     {
-        remembered.served = load_served_documents(writer, member.epochs.roots()).await;
+        recovered.served = load_served_documents(writer, member.epochs.roots()).await;
     }
     let previous_epoch = member.epochs.previous_epoch(&member.genesis, &member.key)?;
     Ok(Some((store, connection, previous_epoch)))

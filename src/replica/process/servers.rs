@@ -107,6 +107,8 @@ async fn serve_cross_epoch_routes(
     routes.oneshot(request).await.into_response()
 }
 
+/// Passes a request to the current epoch's routes. Between two epochs there are none, so it waits for the
+/// next epoch's, or fails if the replica stops first.
 async fn serve_epoch_routes(
     State(mut routes): State<watch::Receiver<Option<Router>>>,
     request: Request,

@@ -247,10 +247,11 @@ impl ReplicaStatusBuilder {
         let absent = snapshot.peers.iter().filter(|peer| !peer.connected || peer.not_voting);
         // The margin counts the replicas that do not vote: absent peers, and this replica if it has stopped
         // signing.
-        let missing = absent
-            .map(|peer| &peer.replica)
-            .chain(blockers.is_silent.then_some(&snapshot.replica))
-            .filter_map(|name| name.parse().ok());
+        let mut not_voting = Vec::from_iter(absent.map(|peer| &peer.replica));
+        if blockers.is_silent {
+            not_voting.push(&snapshot.replica);
+        }
+        let missing = not_voting.into_iter().filter_map(|name| name.parse().ok());
         let size = state.committee().size();
         let margin = Margin::compute(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
         let lacking = self.visibility.replicas_with_uneven_telemetry(TelemetryDifference::Missing);
@@ -291,8 +292,8 @@ impl ReplicaStatusBuilder {
             );
             reason(NotReadyReason::NoQuorum, detail);
         }
-        // `forgotten` is a view that makes the replica stop signing. Closing an epoch sets it to a reserved
-        // value.
+        // `forgotten` is a view in which this replica has signed, but of which its journal has no record. It
+        // stops all signing, so closing an epoch sets it too, to a reserved value.
         if consensus.forgotten == Some(CLOSED_EPOCH_VIEW) {
             let detail =
                 "this replica has closed its epoch after the quorum was lost, and is waiting for the \
@@ -371,13 +372,14 @@ impl ReplicaStatusBuilder {
             if let FoldChange::Found { finding, .. } = change {
                 let genesis = state.genesis();
                 let index = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
-                // A remedy shrinks a pool when there is no backlog. That is normal, and is not shown.
-                if !index.is_some_and(|index| only_shrinks(&genesis.policies[index])) {
+                // A finding that only shrinks an idle pool is normal, and is not shown.
+                let is_routine = index.is_some_and(|index| only_shrinks(&genesis.policies[index]));
+                if !is_routine {
                     self.add_finding(finding);
                 }
             } else if let FoldChange::WindowClosed(closed) = change {
                 self.record_closed_window(closed);
-                // The conditions of these policies hold in a healthy system, so their findings are hidden
+                // The witness of an autoscaling goal has findings in a healthy system, so they are hidden
                 // too.
                 let witnesses = state.genesis().goal_witnesses();
                 self.snapshot
@@ -515,6 +517,8 @@ fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
     now.since(if stored == UnixMillis::ZERO { began } else { stored })
 }
 
+/// Returns why the database makes the replica not ready, with details: writes fail, or it lags too far.
+/// Returns `None` if neither applies.
 fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
     let held = if store.holds_plans { "; no plans are signed until the database has caught up" } else { "" };
     let behind = format!("behind by {} blocks{held}", store.lag_heights);

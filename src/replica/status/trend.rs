@@ -85,12 +85,15 @@ impl Trend {
         // A step is positive if it leads towards the limit.
         let first_step = (second - first) * distance.signum();
         let second_step = (third - second) * distance.signum();
-        // A single jump, such as a copied file, is not a trend.
-        if 2 * first_step.min(second_step) < i128::from(min_change.max(1)) {
+        // Both steps must be large enough, because a single jump, such as a copied file, is not a trend.
+        let smaller_step = first_step.min(second_step);
+        if 2 * smaller_step < i128::from(min_change.max(1)) {
             return None;
         }
-        let millis_to_limit = distance.abs() * i128::from(third_time.since(first_time).as_millis())
-            / (first_step + second_step);
+        // Extrapolate linearly from the first third to the last.
+        let elapsed_ms = i128::from(third_time.since(first_time).as_millis());
+        let total_change = first_step + second_step;
+        let millis_to_limit = distance.abs() * elapsed_ms / total_change;
         Some(third_time.plus(Millis::new(u64::try_from(millis_to_limit).ok()?)))
     }
 }

@@ -27,6 +27,8 @@ const MIN_DRIFT_US: i64 = 100_000;
 /// journal's size between checkpoints.
 const MIN_DISK_GROWTH_BYTES: i64 = 64 * 1024 * 1024;
 
+const MICROS_PER_MILLI: i64 = 1_000;
+
 pub(crate) struct HealthMeasurementInputs<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,
@@ -77,22 +79,12 @@ fn collect_samples(
         consensus.sync_time.saturating_sub(before.sync_time),
         consensus.syncs.saturating_sub(before.syncs),
     );
-    let mut peer_clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms).peekable();
-    // The median includes this replica's own clock, whose offset is 0.
-    let offset = if peer_clocks.peek().is_some() {
-        crate::status::trend::median(peer_clocks.chain([0]))
-    } else {
-        None
-    };
+    let to_micros = |took: Duration| i64::try_from(took.as_micros()).ok();
+    let commit_time = commit_time.and_then(|took| to_micros(Duration::from_millis(took.as_millis())));
     let mut samples = vec![
-        (
-            VitalKind::CommitTime,
-            None,
-            commit_time.and_then(|took| mean_micros(Duration::from_millis(took.as_millis()), 1)),
-        ),
+        (VitalKind::CommitTime, None, commit_time),
         (VitalKind::FlushTime, None, flush_time),
-        // Convert how far the others are ahead, in milliseconds, into how far this clock is ahead.
-        (VitalKind::ClockOffset, None, offset.map(|ahead| ahead.saturating_mul(-1_000))),
+        (VitalKind::ClockOffset, None, clock_offset_micros(links)),
         (VitalKind::DiskRoom, None, disk_free_bytes.and_then(|capacity| i64::try_from(capacity).ok())),
     ];
     for link in &links.peers {
@@ -107,17 +99,26 @@ fn collect_samples(
             Some(link.peer),
             mean_micros(Duration::from_millis(increase(ConductCounter::VoteDelayMs)), votes),
         ));
-        samples.push((
-            VitalKind::RoundTrip,
-            Some(link.peer),
-            link.round_trip.and_then(|took| mean_micros(took, 1)),
-        ));
+        samples.push((VitalKind::RoundTrip, Some(link.peer), link.round_trip.and_then(to_micros)));
     }
     samples.into_iter().filter_map(|(kind, peer, value)| Some((kind, peer, value?))).collect()
 }
 
+/// Returns how far this replica's clock is ahead of the median clock, or `None` if no peer's clock is known.
+fn clock_offset_micros(links: &LinksStatus) -> Option<i64> {
+    let mut clocks_ahead_ms = Vec::from_iter(links.peers.iter().filter_map(|link| link.clock_ahead_ms));
+    if clocks_ahead_ms.is_empty() {
+        return None;
+    }
+    // The median includes this replica's own clock, which is not ahead of itself.
+    clocks_ahead_ms.push(0);
+    let median_ahead_ms = crate::status::trend::median(clocks_ahead_ms.into_iter())?;
+    Some(median_ahead_ms.saturating_mul(-MICROS_PER_MILLI))
+}
+
 /// Returns a warning if a latency has risen well above its baseline, or if the clock or the disk will soon
-/// reach its limit.
+/// reach its limit. `trend` holds microseconds, or free bytes for the disk. `tolerance` is the largest clock
+/// offset at which the replica still sends reports.
 fn warning_for_trend(
     kind: VitalKind,
     peer: Option<ReplicaIndex>,
@@ -132,7 +133,9 @@ fn warning_for_trend(
         // Require both a relative and an absolute rise, because small latencies are noisy.
         let is_slower =
             current > usual.saturating_mul(2) && current > usual.saturating_add(MIN_SLOWDOWN_MICROS);
-        is_slower.then(|| format!("{what} {} ms, usually {} ms", current / 1_000, usual / 1_000))
+        is_slower.then(|| {
+            format!("{what} {} ms, usually {} ms", current / MICROS_PER_MILLI, usual / MICROS_PER_MILLI)
+        })
     };
     let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
     match kind {
@@ -141,10 +144,10 @@ fn warning_for_trend(
         VitalKind::VoteDelay => slower(format!("{peer} has slowed down: its votes are behind by")),
         VitalKind::FlushTime => slower("the journal's disk has slowed down: a flush takes".to_owned()),
         VitalKind::ClockOffset => {
-            // The limit is the tolerance in microseconds, on the side to which the clock is off. It is 0 if
-            // the clock is exact.
-            let limit =
-                i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.recent_median()?.signum();
+            let tolerance_micros = i64::try_from(tolerance.times(1_000).as_millis()).ok()?;
+            let offset_micros = trend.recent_median()?;
+            // The limit lies on the side to which the clock is off. An exact clock has no such side.
+            let limit = tolerance_micros * offset_micros.signum();
             if limit == 0 {
                 return None;
             }
@@ -152,14 +155,15 @@ fn warning_for_trend(
             Some(format!(
                 "the clock drifts: it is {} ms off, and at this rate the replica will stop sending \
                      reports on {}",
-                trend.recent_median()? / 1_000,
+                offset_micros / MICROS_PER_MILLI,
                 day_if_soon(at)?
             ))
         }
-        VitalKind::DiskRoom => Some(format!(
-            "the journal's disk will be full on {}",
-            day_if_soon(trend.predict_crossing(0, MIN_DISK_GROWTH_BYTES)?)?
-        )),
+        VitalKind::DiskRoom => {
+            let no_free_bytes = 0;
+            let full_at = trend.predict_crossing(no_free_bytes, MIN_DISK_GROWTH_BYTES)?;
+            Some(format!("the journal's disk will be full on {}", day_if_soon(full_at)?))
+        }
     }
 }
 

@@ -63,6 +63,8 @@ impl JournalHandle {
         Ok(self.send_request(|answer| ConsensusRequest::Read { above, answer }).await??.into())
     }
 
+    /// Sends a request to the consensus task, which owns the journal, and returns its reply. `request` builds
+    /// the request from the channel for that reply.
     async fn send_request<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> ConsensusRequest,
@@ -70,6 +72,7 @@ impl JournalHandle {
         let journal = self.0.upgrade().ok_or(FollowError::ConsensusGone)?;
         let (answer, answered) = oneshot::channel();
         journal.send(request(answer)).await.map_err(|_| FollowError::ConsensusGone)?;
+        // A sender that is held while waiting would keep the consensus task's channel open at shutdown.
         drop(journal);
         answered.await.map_err(|_| FollowError::ConsensusGone)
     }
@@ -127,8 +130,9 @@ impl JournalReplayer {
         ))
     }
 
-    /// Folds blocks up to the height `through`, and returns the next batch like
-    /// [`BlockSequence::batch_after`].
+    /// Replays the journal up to the height `through`, or until one database transaction is full. Returns the
+    /// blocks to store after the height `stored`, at most `max_blocks` of them. Returns `None` if the replay
+    /// is already past the first of them, and must be restarted.
     pub(super) async fn batch_after(
         &mut self,
         stored: Height,
@@ -163,14 +167,17 @@ impl JournalReplayer {
         let Some(block) = self.read.pop_front() else { return Ok(None) };
         self.height = block.height();
         self.cycle.commit(&block);
-        let mut outputs = std::iter::from_fn(|| self.cycle.poll_output()).collect::<Vec<_>>().into_iter();
-        // A block's changes come before its other outputs.
-        let folded = outputs
-            .find_map(|output| if let CycleOutput::Folded(folded) = output { Some(folded) } else { None });
-        let results = Vec::from_iter(outputs.as_slice().iter().filter_map(CycleOutput::as_result));
-        Ok(folded.map(|folded| {
-            let record = self.recorder.record_block(&self.cycle, &folded, &results);
-            PendingBlock::new(folded, record)
-        }))
+        let outputs: Vec<_> = std::iter::from_fn(|| self.cycle.poll_output()).collect();
+        let mut outputs = outputs.into_iter();
+        while let Some(output) = outputs.next() {
+            if let CycleOutput::Folded(folded) = output {
+                // The results of the control cycles that the block triggered follow its changes.
+                let later_outputs = outputs.as_slice();
+                let results = Vec::from_iter(later_outputs.iter().filter_map(CycleOutput::as_result));
+                let record = self.recorder.record_block(&self.cycle, &folded, &results);
+                return Ok(Some(PendingBlock::new(folded, record)));
+            }
+        }
+        Ok(None)
     }
 }

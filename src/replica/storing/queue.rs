@@ -162,6 +162,7 @@ impl BlockSequence {
     /// The block at `stored` is included if it is still present, so that the database can compare it with its
     /// own copy.
     pub(super) fn batch_after(&self, stored: Height, max_blocks: usize) -> Option<Vec<Arc<PendingBlock>>> {
+        // This sequence has only the blocks above the height `below`.
         if stored < self.below {
             return None;
         }

@@ -107,9 +107,11 @@ impl BlockSource {
         }
     }
 
-    /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
+    /// Returns the next blocks to store above the height `stored`, by replaying the journal of the epoch that
+    /// contains them (STORE-3). If the journal no longer has them, returns the checkpoint to skip to instead.
     async fn catch_up(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         let max_blocks = self.max_blocks;
+        // The replay ends at the previous epoch's last block, or where the queue in memory starts.
         let (config, journal, through) = match &self.previous_epoch {
             Some(PreviousEpoch { config, last, journal }) if self.reads_previous_epoch => {
                 (config, JournalHandle(journal.downgrade()), *last)

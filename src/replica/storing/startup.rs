@@ -117,14 +117,15 @@ impl StoreConfig {
             return Ok(());
         }
 
-        // The error shows the heights that prove the loss. Within one view those are the signed heights, and
-        // otherwise the committed ones.
-        let (height, journal_height) =
-            if signed.view == self.journal_at_start.signed.view && signed > self.journal_at_start.signed {
-                (signed.height, self.journal_at_start.signed.height)
-            } else {
-                (applied.height, self.journal_at_start.height)
-            };
+        // The error shows the heights that prove the loss: the signed ones if the database has a later
+        // signature in the journal's own view, and otherwise the committed ones.
+        let journal_signed = self.journal_at_start.signed;
+        let has_later_signature_in_view = signed.view == journal_signed.view && signed > journal_signed;
+        let (height, journal_height) = if has_later_signature_in_view {
+            (signed.height, self.journal_at_start.signed.height)
+        } else {
+            (applied.height, self.journal_at_start.height)
+        };
         Err(StoreStartError::JournalLost {
             folder: self.journal.clone(),
             database: applied.signed_view,
@@ -172,9 +173,8 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWrit
         };
         // After an epoch change, this process's own broken session may still hold the lock. That is not
         // fatal.
-        if matches!(&error, ConnectError::InUse { holder } if holder.contains(&*PROCESS))
-            && stopwatch.elapsed() >= OWN_LOCK_TIMEOUT
-        {
+        let is_own_lock = matches!(&error, ConnectError::InUse { holder } if holder.contains(&*PROCESS));
+        if is_own_lock && stopwatch.elapsed() >= OWN_LOCK_TIMEOUT {
             return Ok(None);
         }
         match error.failure_kind() {

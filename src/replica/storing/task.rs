@@ -177,21 +177,27 @@ impl StoreTask {
                 attempt = self.breaker.wait_and_start() => Some(attempt),
                 () = wait_for_stop(&mut stop) => return Ok(()),
             };
+            // `check_drill` fails while a drill simulates a database outage.
             let connected = match (self.check_drill(), first.take()) {
-                (Err(failure), _) => Err(failure),
+                (Err(simulated), _) => Err(simulated),
                 (Ok(()), Some(writer)) => Ok(writer),
-                (Ok(()), None) => tokio::select! {
-                    connected = self.connect() => match connected {
-                        // The lock has passed to another process of this replica. Exit, so that only that
-                        // process votes.
+                (Ok(()), None) => {
+                    let connected = tokio::select! {
+                        connected = self.connect() => connected,
+                        () = wait_for_stop(&mut stop) => return Ok(()),
+                    };
+                    match connected {
+                        Ok(writer) => Ok(writer),
+                        // The database's lock has passed to another process of this replica. Exit, so that
+                        // only that process votes.
                         Err(error) if is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
-                        connected => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
-                    },
-                    () = wait_for_stop(&mut stop) => return Ok(()),
-                },
+                        Err(error) => Err(ConnectionFailure::from_error(error.failure_kind(), &error)),
+                    }
+                }
             };
             let failure = match connected {
                 Ok(mut writer) => {
+                    // The first connection can prove that the journal is an outdated copy, which is fatal.
                     if !self.is_journal_checked {
                         self.config.check_journal(&writer)?;
                         self.is_journal_checked = true;
@@ -206,21 +212,26 @@ impl StoreTask {
                 }
                 Err(failure) => failure,
             };
-            // If the connection worked, its attempt was already recorded as a success. Record this failure as
-            // a new attempt.
-            if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
-                let longest = Duration::from_millis(RECONNECT_BACKOFF.longest.as_millis());
-                // A failure that needs an operator gets the longest backoff at once.
-                attempt.record_failure(&failure.message, (!failure.kind.is_transient()).then_some(longest));
-            }
+            self.schedule_reconnect(attempt, &failure);
             self.report_failure(failure);
         }
+    }
+
+    /// Records a failure in the circuit breaker, which sets the backoff before the next connection. `attempt`
+    /// is `None` if the connection had worked, so that its attempt was already recorded as a success.
+    fn schedule_reconnect(&self, attempt: Option<InFlightAttempt>, failure: &ConnectionFailure) {
+        let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) else { return };
+        // A failure that needs an operator gets the longest backoff at once.
+        let longest_backoff = Duration::from_millis(RECONNECT_BACKOFF.longest.as_millis());
+        let backoff = if failure.kind.is_transient() { None } else { Some(longest_backoff) };
+        attempt.record_failure(&failure.message, backoff);
     }
 
     /// Connects to the database. If it has unexpectedly become empty, this fails for a grace period, so that
     /// an operator can restore a backup before new tables are created.
     async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
-        if !self.expects_tables || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
+        let is_grace_period_over = self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD);
+        if !self.expects_tables || is_grace_period_over {
             return self.config.connect(ExpectedContents::Anything).await;
         }
         let connected = self.config.connect(ExpectedContents::Tables).await;
@@ -264,7 +275,9 @@ impl StoreTask {
         });
     }
 
-    /// Stores blocks and heads over one connection until it fails or the replica stops.
+    /// Stores blocks and heads over one connection until it fails or the replica stops. `attempt` is the
+    /// circuit breaker's record of this connection, which is marked as a success once an operation has
+    /// worked.
     async fn run_write_loop(
         &mut self,
         writer: &mut StoreWriter,
@@ -277,7 +290,7 @@ impl StoreTask {
         self.notify_journal(writer.applied_height().height).await;
         let leftovers = writer.drop_detached_partitions().await;
         self.record_sweep(leftovers)?;
-        let mut has_succeeded = false;
+        let mut needs_ping = true;
         while !*stop.borrow() {
             self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
@@ -292,26 +305,26 @@ impl StoreTask {
             };
             if !blocks.is_empty() {
                 self.store_blocks(writer, &blocks).await?;
-                has_succeeded = true;
+                needs_ping = false;
                 self.mark_healthy(attempt);
                 self.notify_journal_once_per_checkpoint(writer).await;
                 self.rotate_daily_tables(writer).await?;
                 continue;
             }
-            // A connection counts as healthy only after an operation has succeeded on it.
-            if !has_succeeded {
+            // There is nothing to store. A connection counts as healthy only once an operation has succeeded.
+            if needs_ping {
                 writer
                     .ping()
                     .await
                     .map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
-                has_succeeded = true;
+                needs_ping = false;
                 self.mark_healthy(attempt);
             }
             tokio::select! {
                 () = self.source.wait_for_block() => {}
                 Some(head) = self.heads.recv() => self.store_head(writer, &head).await?,
                 // The server ends an idle session, so make the next iteration ping it.
-                () = sleep(PING_INTERVAL) => has_succeeded = false,
+                () = sleep(PING_INTERVAL) => needs_ping = true,
                 () = wait_for_stop(&mut stop) => return Ok(()),
             }
         }
@@ -444,7 +457,8 @@ impl StoreTask {
         self.last_sweep_hour = Some(hour);
         // Start counting the bytes of new heads, to delete old ones between these sweeps. Without a size
         // limit, there are too many heads to scan them that often.
-        self.new_head_bytes = self.budget.most_bytes.map(|_| 0);
+        let has_size_limit = self.budget.most_bytes.is_some();
+        self.new_head_bytes = if has_size_limit { Some(0) } else { None };
         let swept = writer.sweep(self.config.keep_days, now).await;
         let has_more = self.record_sweep(swept)?;
         if has_more {
@@ -461,18 +475,22 @@ impl StoreTask {
         head: &Certified<Head>,
     ) -> Result<(), ConnectionFailure> {
         record_head(writer, head).await?;
-        self.new_head_bytes =
-            self.new_head_bytes.map(|bytes| bytes + head.envelope().unverified_body().len());
-        // `new_head_bytes` stays `None` if the sweep fails, so that no further sweep delays blocks within the
-        // hour.
-        if self.new_head_bytes.take_if(|bytes| *bytes >= HEAD_SWEEP_BYTES).is_some() {
-            let swept = writer.sweep_heads(self.config.keep_days, writer.applied_height().agreed_time).await;
-            if let Ok(SweepOutcome { has_more, .. }) = swept {
-                // If old heads remain, start at the threshold, so that the next head triggers another sweep.
-                self.new_head_bytes = Some(if has_more { HEAD_SWEEP_BYTES } else { 0 });
-            }
-            self.record_sweep(swept)?;
+        let Some(new_head_bytes) = &mut self.new_head_bytes else {
+            return Ok(()); // Old heads wait for the hourly sweep.
+        };
+        *new_head_bytes += head.envelope().unverified_body().len();
+        if *new_head_bytes < HEAD_SWEEP_BYTES {
+            return Ok(());
         }
+
+        // If the sweep fails, this stays `None`, so that no further sweep delays blocks within the hour.
+        self.new_head_bytes = None;
+        let swept = writer.sweep_heads(self.config.keep_days, writer.applied_height().agreed_time).await;
+        if let Ok(SweepOutcome { has_more, .. }) = swept {
+            // If old heads remain, start at the threshold, so that the next head triggers another sweep.
+            self.new_head_bytes = Some(if has_more { HEAD_SWEEP_BYTES } else { 0 });
+        }
+        self.record_sweep(swept)?;
         Ok(())
     }
 

@@ -29,9 +29,11 @@ const fn metrics_errors(full: u16) -> [(u16, &'static str); 5] {
 
 /// Describes all ingest endpoints.
 pub(super) fn describe(document: &mut OpenApiBuilder) {
+    // The argument of `metrics_errors` is the status with which an endpoint reports a full queue.
+    let metrics_aliases = &METRICS_PATHS[1..];
     let metrics = document
         .post("/v1/metrics", "Post metrics as OTLP")
-        .description(&describe_path_aliases(&METRICS_PATHS[1..]));
+        .description(&describe_path_aliases(metrics_aliases));
     describe_otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &metrics_errors(429));
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
@@ -163,6 +165,7 @@ fn ingest_counts_content() -> Value {
 fn describe_lineage(operation: OperationBuilder<'_>) {
     let body =
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
+    // The first three errors are those of the metrics endpoints. The other two have their own text here.
     let [malformed, slow, large, ..] = metrics_errors(429);
     let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
     let full = (

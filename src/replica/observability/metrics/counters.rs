@@ -124,11 +124,12 @@ impl Metrics {
         }
     }
 
-    /// Sets a gauge for each of `policies`, which have no action: 1 if its name is in `found`, and otherwise
-    /// 0.
+    /// Sets the gauge of findings for `policies`, which are those without an action. `found` has the names of
+    /// the policies with a finding. The value is 1 or 0, and for a template the number of its instances with
+    /// a finding.
     ///
-    /// The instances of a template share one series, so the number of series does not grow with the targets. A
-    /// policy without a finding has the value 0, so that an alert can take the median over the replicas.
+    /// Instances share one series, so that the number of series does not grow with the targets. A zero is
+    /// exported too, so that an alert can take the median over the replicas.
     pub(crate) fn record_findings<'a>(
         &self,
         policies: impl IntoIterator<Item = &'a Policy>,

@@ -35,7 +35,7 @@ pub(super) struct TargetRowTracker {
     target_indexes: Vec<usize>,
     dirty_rows: Vec<usize>,
     /// The row at which the next liveness check starts.
-    next: usize,
+    next_row_to_check: usize,
     /// The time when each target was first found without an agent. A new target's agent needs time to start.
     first_missed: BTreeMap<TargetId, UnixMillis>,
 }
@@ -48,8 +48,10 @@ impl TargetRowTracker {
         let agents =
             take(rows).into_iter().map(|row| (row.target, (row.agent_silent_since_ms, row.agent_asked_ms)));
         let agents: BTreeMap<TargetId, _> = agents.collect();
-        *self = Self { first_missed: take(&mut self.first_missed), ..Self::default() };
-        self.first_missed.retain(|target, _| genesis.target_index(target).is_some());
+        // Reset the tracker, except for the times since which the remaining targets have lacked an agent.
+        let mut first_missed = take(&mut self.first_missed);
+        first_missed.retain(|target, _| genesis.target_index(target).is_some());
+        *self = Self { first_missed, ..Self::default() };
         for (index, target) in genesis.present_targets() {
             let (agent_silent_since_ms, agent_asked_ms) = agents.get(&target.id).copied().unwrap_or_default();
             rows.push(TargetStatus {
@@ -120,14 +122,16 @@ impl TargetRowTracker {
         state: &ReplicatedState,
         now: UnixMillis,
     ) {
-        let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
-        for (row_index, row) in (self.next..).zip(&mut rows[self.next..end]) {
+        let start = self.next_row_to_check;
+        let end = self.target_indexes.len().min(start + ROWS_PER_POLL);
+        for (row_index, row) in (start..).zip(&mut rows[start..end]) {
             let index = self.target_indexes[row_index];
             let last_request = external.agents.last_request_time(&row.target);
             let has_receipts =
                 |controls: &TargetControls| row.agents.iter().any(|key| controls.receipt_counter(*key) > 0);
             // This is the time from which an agent that was never seen counts as silent, or `None` if the
-            // target needs no agent. Under older rules, only past receipts show that a target has one.
+            // target needs no agent. Under rules without state reports, only past receipts show that a
+            // target has one.
             let expected_since = if state.genesis().rules.observes_targets() {
                 let is_expected = last_request.is_none() && health::needs_agent(state, index);
                 // A new target's agent needs time to start, so count from when it was first missed.
@@ -146,7 +150,7 @@ impl TargetRowTracker {
             }
         }
         // After the last row, start again with the first.
-        self.next = if end == self.target_indexes.len() { 0 } else { end };
+        self.next_row_to_check = if end == self.target_indexes.len() { 0 } else { end };
     }
 
     /// Copies the modified rows into `shown` and returns whether anything changed.
