@@ -172,7 +172,9 @@ pub struct KeyListener {
 }
 
 impl KeyListener {
-    /// Serves HTTP like [`ApiListener::serve`]. `look_up` returns the current role of a key in `cluster`.
+    /// Serves `routes` over TLS to clients that authenticate with a key, until `stop` is true. `look_up`
+    /// returns the current role of a key in `cluster`. Its second argument is whether the request is for a
+    /// telemetry route.
     pub async fn serve(
         self,
         listener: TcpListener,

@@ -57,7 +57,7 @@ pub fn page_after_cursor<'a, T: Clone + 'a>(
     name: fn(&T) -> &TargetId,
     after: Option<&TargetId>,
 ) -> (Vec<T>, Option<TargetId>) {
-    let mut page: Vec<&T> = items.filter(|item| Some(name(item)) > after).collect();
+    let mut page: Vec<&T> = items.filter(|item| after.is_none_or(|after| name(item) > after)).collect();
     let has_more = page.len() > MAX_TARGETS_PER_PAGE;
     // Targets are mostly in order already, and the stable sort is linear then.
     page.sort_by_key(|item| name(item));

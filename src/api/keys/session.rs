@@ -37,8 +37,8 @@ impl SessionGrant {
         Ok(format!("{SCHEME}{}", STANDARD.encode(envelope.to_json())))
     }
 
-    /// Verifies the grant in an `Authorization` header for a connection of the key `peer`. Returns the key on
-    /// whose behalf the peer acts.
+    /// Verifies the session grant in an `Authorization` header. A grant is a short-lived document in which a
+    /// key (the holder) lets a connection's key, `peer`, act on its behalf. Returns the holder's key.
     pub fn verify(
         header: &HeaderValue,
         cluster: Digest,
@@ -51,7 +51,8 @@ impl SessionGrant {
             let envelope = Envelope::from_json(&json).ok()?;
             let grant: Self = from_strict_json(envelope.unverified_body()).ok()?;
             let holder = PublicKey::from_bytes(grant.holder.as_bytes()).ok()?;
-            envelope.verify(SESSION_TYPE, [&holder], 1).ok()?;
+            let signatures_needed = 1;
+            envelope.verify(SESSION_TYPE, [&holder], signatures_needed).ok()?;
             Some((grant, holder))
         };
         let (grant, holder) = decode().ok_or("the Authorization header is not a signed session grant")?;

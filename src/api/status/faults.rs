@@ -37,6 +37,7 @@ const ALARM_PAGE: Millis = Millis::from_secs(3600);
 /// The free space below which the journal's disk is a problem, and below which that pages.
 const DISK_WARNING_MIB: i64 = 512;
 const DISK_PAGE_MIB: i64 = 128;
+const BYTES_PER_MIB: i64 = 1024 * 1024;
 
 /// The number of windows after which a critical threat level pages. Replicas that return from an outage keep it
 /// critical for a little over thirty.
@@ -109,16 +110,21 @@ pub fn list_faults(
     faults
 }
 
-/// Returns the problems of a replica that has sent no list of them. Those whose delay needs a history do not page.
+/// Infers the problems from the status of a replica that has sent no list of them, such as one of an earlier
+/// release. A status does not show how long a fault has lasted, so problems that page only after a delay do
+/// not page.
 #[must_use]
 pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     let mut faults = component_faults(status, &FaultContext::default());
     faults.extend(policy_faults(status).chain(threat_fault(status, DEFAULT_PAGE_AFTER)));
     let problems = list_problems(faults.clone());
-    // The status lacks the parameters by which windows are judged. If its level is worse than these problems
-    // explain, the windows must be the cause.
+    // Levels are ordered from best to worst, and `works` is the replica's own.
+    let is_level_explained = status.works <= service_level(&problems);
+    if is_level_explained {
+        return problems;
+    }
+    // The status lacks the parameters for judging late or empty windows, so those must be the cause.
     let (kind, since) = match status.works {
-        level if level <= service_level(&problems) => return problems,
         ServiceLevel::Full | ServiceLevel::Degraded => return problems,
         ServiceLevel::Blind => (ProblemKind::NoTelemetry, status.windows.without_series_since_ms),
         ServiceLevel::Holding => (ProblemKind::Stalled, None),
@@ -127,7 +133,8 @@ pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     list_problems(faults)
 }
 
-/// Returns the faults of policies as far as a status shows them. A replica takes them from the chain of `why`.
+/// Returns a fault for each blocked policy in the status (`hindered`) whose reason (`by`) is a problem.
+/// Clients use this approximation for a replica that lists no problems itself.
 fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
     status.hindered.iter().filter_map(|blocked| {
         let kind = if blocked.prevents_detection() {
@@ -215,12 +222,17 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     );
     let warnings = status.vitals.iter().filter_map(|vital| vital.warning.as_ref());
     faults.extend(warnings.map(|warning| own(ProblemKind::Declining, warning)));
-    let disk = status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom);
-    if let Some(free_mib) = disk.map(|disk| disk.now >> 20).filter(|free_mib| *free_mib < DISK_WARNING_MIB) {
+    let free_bytes =
+        status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom).map(|disk| disk.now);
+    let free_mib = free_bytes.map(|bytes| bytes.div_euclid(BYTES_PER_MIB));
+    if let Some(free_mib) = free_mib
+        && free_mib < DISK_WARNING_MIB
+    {
         let fault = own(ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
         faults.push(fault.paging_only_if(free_mib < DISK_PAGE_MIB));
     }
-    // A recovery skips a fixed number of heights. No block has them, so such a gap loses nothing.
+    // Each recovery from a lost quorum skips a fixed number of heights. No block has them, so a gap that is
+    // a multiple of that number loses nothing.
     let lacks_blocks = |gap: &super::GapStatus| {
         let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
         !heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET)
@@ -237,13 +249,14 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
 fn peer_fault(peer: &PeerStatus, operators: Option<&Operators>, can_lose_a_replica: bool) -> Fault {
     let owner = operators.and_then(|operators| operators.owner_of(peer.replica.parse().ok()?));
     let name = owner.map_or_else(|| peer.replica.clone(), |owner| format!("{} ({owner})", peer.replica));
-    let link = match (peer.connected, peer.only_outbound) {
-        (true, _) => format!("{} is connected, but does not vote", peer.replica),
-        // Only the connection that this replica opens is up.
-        (false, Some(true)) => format!("{} cannot connect to this replica", peer.replica),
-        (false, Some(false) | None) => {
-            format!("its peers cannot connect to {} at {}", peer.replica, peer.address)
-        }
+    // Each pair of replicas has one connection in each direction.
+    let is_only_outbound_up = peer.only_outbound == Some(true);
+    let link = if peer.connected {
+        format!("{} is connected, but does not vote", peer.replica)
+    } else if is_only_outbound_up {
+        format!("{} cannot connect to this replica", peer.replica)
+    } else {
+        format!("its peers cannot connect to {} at {}", peer.replica, peer.address)
     };
     let cause = if can_lose_a_replica { "" } else { "the cluster has no replica to spare" };
     Fault::new(ProblemKind::ReplicaDown, Subject::Replica(peer.replica.clone()), cause)
@@ -338,19 +351,20 @@ fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         let cause = format!("it receives nothing from {}", comma_separated(sources));
         faults.push(Fault::new(ProblemKind::UnevenTelemetry, subject, cause).caused_by([down]));
     }
-    // Only a gap (`unknown`) or a relay that is down (`unheard`) is a fault. Points that were rejected
-    // without causing a gap belong to series that no policy reads.
+    // Only a gap in the data or a relay that is down is a fault. Points that were rejected without causing a
+    // gap belong to series that no policy reads.
     for counts in &status.sources {
-        let SourceStatus { source: Some(source), unknown, unheard, over_quota, .. } = counts else {
-            continue;
+        let SourceStatus { source: Some(source), unknown: gap, unheard: is_relay_down, over_quota, .. } =
+            counts
+        else {
+            continue; // This row combines the sources that are not tracked individually.
         };
-        if unknown.is_some() || *unheard {
+        let gap = gap.as_ref();
+        if gap.is_some() || *is_relay_down {
             // A replica of an earlier release reports no cause.
-            let cause =
-                unknown.as_ref().map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
-            let mut loss =
-                about(ProblemKind::SourceLoss, source, cause).since(unknown.as_ref().map(|gap| gap.since_ms));
-            if let Some(relay) = unknown.as_ref().and_then(|gap| gap.relay.as_ref()) {
+            let cause = gap.map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
+            let mut loss = about(ProblemKind::SourceLoss, source, cause).since(gap.map(|gap| gap.since_ms));
+            if let Some(relay) = gap.and_then(|gap| gap.relay.as_ref()) {
                 let relay = relay.escape_debug();
                 loss = loss.next(format!(
                     "start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"

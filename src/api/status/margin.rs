@@ -43,8 +43,9 @@ pub struct Margin {
 }
 
 impl Margin {
-    /// Computes how many more faults the committee can tolerate. `missing` lists the replicas that are
-    /// disconnected or not signing.
+    /// Computes how many more replicas may stop (`failures`) or turn Byzantine (`liars`), and which replicas
+    /// and owners the quorum depends on. A negative number means that the limit is already exceeded.
+    /// `missing` lists the replicas that are disconnected or not signing.
     #[must_use]
     pub fn compute(
         size: CommitteeSize,
@@ -85,6 +86,9 @@ impl Margin {
 
     /// Lowers the number of tolerable failures to account for replicas that lack a source's telemetry. A
     /// series' value is only usable if 2f + 1 replicas report it.
+    ///
+    /// `lacking` has the sources that each replica does not receive. `extra` has those that only it reports,
+    /// and is stored for display.
     #[must_use]
     pub fn with_telemetry(
         mut self,
@@ -99,10 +103,13 @@ impl Margin {
                 size.indices().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
             let spare = receivers.len().checked_sub(size.honest_majority_size());
             // Too few receivers lower the margin only to 0, because a negative one means a lost quorum.
-            self.failures = self.failures.min(spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0));
+            let tolerable_failures = spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0);
+            self.failures = self.failures.min(tolerable_failures);
             match spare {
+                // The failure of any receiver would make the source unusable.
                 Some(0) => self.critical_replicas.extend(receivers),
                 Some(_) => {}
+                // Too few replicas receive the source already.
                 None => {
                     self.unseen_sources.insert(source.clone());
                 }

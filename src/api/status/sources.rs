@@ -107,8 +107,9 @@ impl SourceStatus {
         }
     }
 
-    /// Returns a message that explains why missing samples do not prove that the source has stopped sending.
-    /// Returns `None` if this replica has missed no data of the source.
+    /// Returns a warning if this replica may have lost data of the source, so that missing samples do not
+    /// prove that it has stopped sending. `unknown` is such a gap, and `unheard` means that its relay is down
+    /// or lagging. Returns `None` if neither applies.
     #[must_use]
     pub fn unknown_silence_message(&self) -> Option<String> {
         let source = self.source.as_ref()?;
@@ -146,7 +147,7 @@ impl SourceStatus {
             || "sources that have no accepted series".to_owned(),
             |source| format!("source {source}"),
         );
-        // If every point was too late or too early, the source's clock is the likely cause.
+        // If every rejected point was too late or too early, the source's clock is the likely cause.
         let is_time = |reason: &String| {
             [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
         };

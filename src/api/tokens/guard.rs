@@ -152,6 +152,7 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
     // A browser cannot send a bearer token, so the watcher's page also accepts the token as a password. No
     // other route does, so a browser's stored login cannot change anything.
     let password = if is_watch_page { basic_password(request.headers()) } else { None };
+    // This is the request's token, or `None` for a path that needs none.
     let admitted = match (access, bearer_token(request.headers()).or(password.as_deref())) {
         (PathAccess::Open, _) => Ok(None),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
