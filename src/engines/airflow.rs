@@ -114,7 +114,8 @@ impl AirflowApi {
         let transport = Transport::new(endpoint, READER_LIMITS);
         // Airflow gives its version to anyone, but a proxy may ask for the token.
         let token_only = if let Login::Token(_) = login { login.clone() } else { Login::Anonymous };
-        let before_login = Connection::new(transport.clone(), credentials(token_only, None));
+        let no_login_step = None;
+        let before_login = Connection::new(transport.clone(), credentials(token_only, no_login_step));
         let version: AirflowVersion = match before_login.read(&Request::get("/api/v2/version")).await {
             Ok(version) => version,
             Err(error @ RequestError::Http(_)) => return Err(error),
@@ -123,6 +124,7 @@ impl AirflowApi {
         };
         version.require((2, 10), "quorate reads Airflow 2.10 or later")?;
         let generation = if version.is_before((3, 0)) { Generation::Two } else { Generation::Three };
+        // How a password is exchanged for a session. With `None`, the login itself is sent with each request.
         let method = match (generation, &login) {
             (Generation::Three, _) => Some(LoginMethod::Token),
             (Generation::Two, Login::Password { .. }) => {
@@ -172,8 +174,9 @@ impl AirflowApi {
         }
     }
 
-    /// Reads all pages of a list into a map by `key`. It returns every entry that exists throughout the read,
-    /// and adjusts to changes instead of starting over, because a large fleet changes too often.
+    /// Reads all pages of the list at the path `list` into a map by `key`. The result has every entry that
+    /// exists throughout the read. If the list changes meanwhile, the read adjusts instead of starting over,
+    /// because a large fleet changes too often.
     pub(crate) async fn list<T: DeserializeOwned, K: Ord>(
         &self,
         list: &str,
@@ -194,12 +197,16 @@ impl AirflowApi {
             offset += entries.len();
             let count_before = all.len();
             all.extend(entries.into_iter().map(|entry| (key(&entry), entry)));
-            // The last page ends the read, unless entries are missing and it only repeated known ones.
-            if offset >= total && (all.len() >= total || all.len() > count_before) {
+            let found_new_entries = all.len() > count_before;
+            let is_last_page = offset >= total;
+            let has_all_entries = all.len() >= total;
+            // A last page that only repeats known entries, while some are missing, shows that the order has
+            // shifted.
+            if is_last_page && (has_all_entries || found_new_entries) {
                 return Ok(all);
             }
-            // Neither a new entry nor a changed total: further requests would make no progress.
-            if all.len() == count_before && total == total_before {
+            // Further requests would make no progress.
+            if !found_new_entries && total == total_before {
                 return Err(RequestError::ListChanged);
             }
         }
@@ -238,11 +245,13 @@ impl AirflowApi {
         }
         let anonymous =
             Connection::new(self.connection.transport().clone(), credentials(Login::Anonymous, None));
-        let version = anonymous.call::<AirflowVersion>(&Request::get("/api/v1/version")).await;
-        match version {
-            Ok(version) => version.require((3, 0), "this needs Airflow 3").err().unwrap_or(error),
-            Err(_) => error,
+        // Only Airflow 2 has this route.
+        if let Ok(version) = anonymous.call::<AirflowVersion>(&Request::get("/api/v1/version")).await
+            && let Err(too_old) = version.require((3, 0), "this needs Airflow 3")
+        {
+            return too_old;
         }
+        error
     }
 }
 

@@ -67,7 +67,8 @@ impl Connection {
         self.read_reply(request).await?.parse()
     }
 
-    /// Like [`Self::read`], for a response that need not be JSON.
+    /// Sends a request that changes nothing, and returns its successful response unparsed. Retries after a
+    /// rate limit or a brief interruption.
     pub(crate) async fn read_reply(&self, request: &Request) -> Result<Reply, RequestError> {
         let mut attempts = 0;
         loop {
@@ -104,13 +105,13 @@ impl Connection {
 /// Returns how long to wait after `attempts` failed attempts, or `None` if another would not help.
 fn wait_before_retry(error: &RequestError, attempts: u32) -> Option<Duration> {
     let requested = error.retry_after().map(|wait| wait.min(throttle::MAX_RETRY_AFTER));
+    if error.status() == Some(StatusCode::TOO_MANY_REQUESTS) {
+        // A rate limit gets more attempts, with exponential backoff.
+        let backoff = FIRST_RATE_LIMIT_WAIT * 2_u32.pow(attempts - 1);
+        return (attempts < MAX_RATE_LIMITED_ATTEMPTS).then(|| requested.unwrap_or(backoff));
+    }
+    // A restarting web server causes these statuses, or drops a connection that was established.
     let is_interrupted = match error.status() {
-        Some(StatusCode::TOO_MANY_REQUESTS) => {
-            // A rate limit gets more attempts, with exponential backoff.
-            let growing = FIRST_RATE_LIMIT_WAIT * 2_u32.pow(attempts - 1);
-            return (attempts < MAX_RATE_LIMITED_ATTEMPTS).then(|| requested.unwrap_or(growing));
-        }
-        // A restarting web server causes these statuses, or drops a connection that was established.
         Some(status) => matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE),
         None => {
             matches!(error, RequestError::Http(cause @ HttpError::Unreachable { .. }) if !cause.is_connect_error())

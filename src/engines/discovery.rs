@@ -60,13 +60,15 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// Returns the URL below which requests go, given that or the server's own.
+    /// Returns the base URL of the engine's API. `url` may be that already, or the server's root.
     #[must_use]
     pub fn api_url(self, url: &str) -> String {
         let url = url.trim_end_matches('/');
+        // Skip `https:`, the empty text between the two slashes, and the host.
+        let has_api_segment = url.split('/').skip(3).any(|segment| segment == "api");
         let suffix = match self {
             // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
-            Self::Prefect if !url.split('/').skip(3).any(|part| part == "api") => "/api",
+            Self::Prefect if !has_api_segment => "/api",
             Self::Dagster if !url.ends_with("/graphql") => "/graphql",
             Self::Airflow | Self::Prefect | Self::Dagster | Self::Kubernetes => "",
         };
@@ -344,14 +346,17 @@ fn deserialize_list<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result
     deserialize_field(value, pointer).map(Option::unwrap_or_default)
 }
 
-/// Marks the objects that have the same name in the engine's metrics, because each would be sized by the other's load.
+/// Returns `found`, with objects marked as unfit if their names become equal in the engine's metrics. Each of
+/// those would be sized by the other's load.
 fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> DiscoveredItems {
     let Some(label) = objects.metric_label() else { return found };
-    let mut by_label = BTreeMap::<_, Vec<_>>::new();
-    for (name, state) in &mut found {
-        by_label.entry((label.value)(&name.concat())).or_default().push(state);
+    let mut states_by_metric_name = BTreeMap::<_, Vec<_>>::new();
+    for (name_parts, state) in &mut found {
+        let name_in_metrics = (label.value)(&name_parts.concat());
+        states_by_metric_name.entry(name_in_metrics).or_default().push(state);
     }
-    for state in by_label.into_values().filter(|states| states.len() > 1).flatten() {
+    let colliding = states_by_metric_name.into_values().filter(|states| states.len() > 1);
+    for state in colliding.flatten() {
         *state = DiscoveredState::Unfit(
             "not added, because another pool has the same name in metrics; rename one",
         );
@@ -374,6 +379,7 @@ impl From<Size> for DiscoveredState {
         let unusable =
             Self::Unfit("not added, because its size is missing or not a whole number up to 4294967295");
         match size {
+            // Engines report an unlimited size as null or as a negative number.
             Size::Reported(None | Some(..0)) => Self::Unfit(
                 "not added, because it has no limit; set a concurrency limit for it in the engine",
             ),

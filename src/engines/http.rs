@@ -18,7 +18,8 @@ pub fn response_excerpt<'a>(answer: &HttpResponse, secrets: impl IntoIterator<It
     redacted_excerpt(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
 }
 
-/// Like [`response_excerpt`], but prefers the body's `message`, in which Kubernetes explains a failure.
+/// Returns a short excerpt of a response for an error message, with `secrets` redacted. It quotes the JSON
+/// field `message`, in which Kubernetes explains a failure, or else the body.
 pub(crate) fn message_excerpt<'a>(
     answer: &HttpResponse,
     secrets: impl IntoIterator<Item = &'a Secret>,

@@ -70,7 +70,8 @@ impl PasswordCredentials {
         if let Some(Rejection { session, reply }) = rejection
             && state.session.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, session))
         {
-            // Only a 401 proves that the session has expired, so other rejections renew it at a limited rate.
+            // Only a 401 proves that the session has expired. Any other rejection causes a new login at most
+            // once in `RENEWAL_COOLDOWN`, and otherwise keeps the session.
             if reply.status() != StatusCode::UNAUTHORIZED {
                 if state.last_renewal_without_401.is_some_and(|at| at.elapsed() < RENEWAL_COOLDOWN) {
                     return Ok(Arc::clone(session));

@@ -87,6 +87,8 @@ impl StoredCredentials {
         Self { login, token_header, backoff: LoginBackoff::default() }
     }
 
+    /// Reads the login's secret, and returns the headers that carry it. A token also goes into
+    /// `token_header`, if set.
     fn read(&self) -> Result<Session, RequestError> {
         match &self.login {
             Login::Anonymous => Ok(Session::default()),

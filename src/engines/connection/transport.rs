@@ -152,13 +152,14 @@ impl Transport {
 /// Adds a session's headers to the extra ones. They replace those of the same name, but both sets of cookies are sent.
 fn add_session_headers(headers: &mut HeaderMap, session: &HeaderMap) {
     for (name, value) in session {
-        let joined = match headers.get(name) {
-            Some(extra) if name == header::COOKIE => {
-                HeaderValue::from_bytes(&[extra.as_bytes(), b"; ", value.as_bytes()].concat()).ok()
-            }
-            Some(_) | None => None,
-        };
-        headers.insert(name, joined.unwrap_or_else(|| value.clone()));
+        if name == header::COOKIE
+            && let Some(extra) = headers.get(name)
+            && let Ok(both) = HeaderValue::from_bytes(&[extra.as_bytes(), b"; ", value.as_bytes()].concat())
+        {
+            headers.insert(name, both);
+        } else {
+            headers.insert(name, value.clone());
+        }
     }
 }
 

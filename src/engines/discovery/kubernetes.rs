@@ -195,7 +195,8 @@ impl EngineClient {
 
 impl KubernetesSearch {
     /// Records the workload that a `HorizontalPodAutoscaler` (HPA) or a KEDA `ScaledObject` scales. KEDA
-    /// creates an HPA for each of its objects, so those must be added last, to correct that entry.
+    /// creates an HPA for each `ScaledObject`. Add all HPAs first, so that the `ScaledObject` can correct
+    /// that entry.
     fn add_autoscaler(&mut self, Object { metadata, spec }: &Object<AutoscalerSpec>) {
         let ScaleTarget { kind, name } = &spec.scale_target_ref;
         let workload =
@@ -204,6 +205,7 @@ impl KubernetesSearch {
             let url = trigger.metadata.as_ref().and_then(|metadata| metadata.url.as_ref());
             url.is_some_and(|url| url.contains(routes::KEDA))
         };
+        // Only a `ScaledObject` has triggers, and an HPA that KEDA has created is owned by one.
         let triggers = spec.triggers.as_ref();
         let owner_kind = metadata.owners.first().and_then(|owner| owner.kind.as_deref());
         // An HPA that is not KEDA's is a conflict whatever else scales the workload.

@@ -81,12 +81,15 @@ impl ClusterCredentials {
             |used: &Arc<Session>| !rejected.is_some_and(|rejected| Arc::ptr_eq(rejected, used));
         let mut latest = self.login.lock().await;
         if let Some(Login { result, at, lifetime }) = &*latest {
-            let max_age =
-                if result.as_ref().is_ok_and(is_not_rejected) { cooldown.max(*lifetime) } else { cooldown };
+            let is_usable = result.as_ref().is_ok_and(is_not_rejected);
+            let max_age = if is_usable { cooldown.max(*lifetime) } else { cooldown };
             if at.elapsed() < max_age {
                 return result.clone();
             }
         }
+
+        // Renew the credentials: run the kubeconfig's plugin, or without one, let `connect` read its files
+        // again.
         let (issued, lifetime) = match &self.access.plugin {
             Some(plugin) => {
                 let issued = plugin.run().await;
@@ -138,6 +141,7 @@ impl ClusterCredentials {
 }
 
 impl Credentials for ClusterCredentials {
+    /// Returns the current credentials, renewed if `rejection` shows that they have expired.
     fn session<'a>(&'a self, _: &'a Transport, rejection: Option<Rejection<'a>>) -> SessionFuture<'a> {
         Box::pin(async move {
             // A 403 from Kubernetes itself is about permissions, and would run a plugin again for each request.

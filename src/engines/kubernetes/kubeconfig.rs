@@ -185,24 +185,7 @@ impl ClusterAccess {
     ) -> Result<Self, KubeconfigError> {
         let file_names =
             files.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ");
-        let find = |kind: &str, list: fn(&Kubeconfig) -> &Option<Vec<Value>>, name: &str| {
-            let mut known = Vec::new();
-            for (file, config) in files {
-                for entry in list(config).iter().flatten() {
-                    if entry["name"] == name {
-                        // A setting that is indented too little would otherwise be ignored silently.
-                        if let Some(key) = known_keys().find(|key| entry.get(key).is_some()) {
-                            let problem =
-                                format!("`{key}` is outside the {kind} {name:?}; indent it under `{kind}:`");
-                            return Err(KubeconfigError::in_file(file.display(), problem));
-                        }
-                        return Ok(Entry { file, settings: &entry[kind] });
-                    }
-                    known.extend(entry["name"].as_str());
-                }
-            }
-            Err(KubeconfigError::in_file(&file_names, format!("there is no {kind} {name:?}, only {known:?}")))
-        };
+        let find = |kind, list, name| find_entry(files, &file_names, kind, list, name);
         let mut current = files.iter().filter_map(|(_, config)| config.current_context.as_deref());
         let Some(context_name) = context.or(current.find(|name| !name.is_empty())) else {
             return Err(KubeconfigError::in_file(&file_names, "there is no current context; name one"));
@@ -259,6 +242,33 @@ fn known_keys() -> impl Iterator<Item = &'static str> {
 
 fn check_private_file(path: &Path) -> Result<(), KubeconfigError> {
     open_secret(path).map(drop).map_err(KubeconfigError::from_cause)
+}
+
+/// Returns the first context, cluster or user (`kind`) called `name` in `files`. `list` selects a file's
+/// entries of that kind, and `file_names` describes the files in errors.
+fn find_entry<'a>(
+    files: &'a [(&Path, Kubeconfig)],
+    file_names: &str,
+    kind: &str,
+    list: fn(&Kubeconfig) -> &Option<Vec<Value>>,
+    name: &str,
+) -> Result<Entry<'a>, KubeconfigError> {
+    let mut other_names = Vec::new();
+    for (file, config) in files {
+        for entry in list(config).iter().flatten() {
+            if entry["name"] != name {
+                other_names.extend(entry["name"].as_str());
+                continue;
+            }
+            // A setting that is indented too little would otherwise be ignored silently.
+            if let Some(key) = known_keys().find(|key| entry.get(key).is_some()) {
+                let problem = format!("`{key}` is outside the {kind} {name:?}; indent it under `{kind}:`");
+                return Err(KubeconfigError::in_file(file.display(), problem));
+            }
+            return Ok(Entry { file, settings: &entry[kind] });
+        }
+    }
+    Err(KubeconfigError::in_file(file_names, format!("there is no {kind} {name:?}, only {other_names:?}")))
 }
 
 /// Parses a kubeconfig, which may have empty YAML documents beside its one real document.

@@ -62,6 +62,7 @@ impl KubernetesResource {
 impl FromStr for KubernetesResource {
     type Err = ResourceNameError;
 
+    /// Parses `KIND/NAMESPACE/NAME`, such as `deployment/data/worker`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let [kind, namespace, name] = text.split('/').collect::<Vec<_>>()[..] else {
             return Err(ResourceNameError::Form(text.to_owned()));
@@ -71,8 +72,10 @@ impl FromStr for KubernetesResource {
         }
         // The kind is a known short name, PLURAL.VERSION.GROUP, or PLURAL.v1 for the core API, which has no
         // group.
-        let known = KNOWN_KINDS.iter().find(|(short, ..)| *short == kind.strip_suffix('s').unwrap_or(kind));
-        let (api, plural) = match (known, &kind.splitn(3, '.').collect::<Vec<_>>()[..]) {
+        let singular = kind.strip_suffix('s').unwrap_or(kind);
+        let known = KNOWN_KINDS.iter().find(|(short_name, ..)| *short_name == singular);
+        let kind_parts: Vec<&str> = kind.splitn(3, '.').collect();
+        let (api, plural) = match (known, kind_parts.as_slice()) {
             (Some((short, api, _)), _) => (format!("apis/{api}"), format!("{short}s")),
             (None, [plural, version, group]) if is_version(version) => {
                 (format!("apis/{group}/{version}"), (*plural).to_owned())

@@ -21,6 +21,8 @@ pub(super) enum YamlNode {
 pub(super) struct Entries(Vec<(Value, YamlNode)>);
 
 impl YamlNode {
+    /// Converts this YAML value to JSON, and expands its merge keys (`<<`). A key that is no string becomes
+    /// one.
     pub(super) fn into_merged(self) -> Value {
         match self {
             Self::Scalar(value) => value,

@@ -143,6 +143,7 @@ impl Reader for ArgoReader {
     }
 }
 
+/// Groups the Workflows by the namespace and name of their CronWorkflow, and translates each CronWorkflow.
 pub(super) fn to_definitions(
     crons: &[CronWorkflow],
     workflows: &[Workflow],
@@ -181,6 +182,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     };
     let load_error =
         find_error("SpecError").map(|error| LoadError { file: bounded_text(&metadata.name), error });
+    // If Argo cannot submit Workflows, that has been so since the first due time for which it started none.
     let first_unstarted =
         timetables.as_ref().and_then(|timetables| first_due_after(timetables, last_scheduled));
     let failing_since = first_unstarted.filter(|due| *due <= now).unwrap_or(last_scheduled);
@@ -189,7 +191,8 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     Definition {
         is_paused: spec.suspend || is_stopped,
         schedule: Some(describe_schedule(&(schedules.join(" and ") + when_note), spec.timezone.as_deref())),
-        // If Workflows are deleted at once, the controller sees and counts none of them.
+        // `Brief` relies on the controller's count of successes. That stays zero if Workflows are deleted at
+        // once.
         retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
         } else {
@@ -198,7 +201,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         trigger_failure: find_error("SubmissionError")
             .map(|error| TriggerFailure { since: failing_since, error }),
         max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
-        // Argo has stopped it, not a person, so it pages if its last run failed.
+        // Argo has stopped it, not a person. A limit of one failure makes it page if its last run failed.
         failure_limit: is_stopped.then_some(NonZeroU16::MIN),
         due_times: match timetables {
             Some(timetables) if spec.when.is_empty() => DueTimes::SinceLastSuccess {
@@ -235,19 +238,20 @@ fn list_runs(
     for workflow in own {
         let run = to_run(workflow, &metadata.name);
         // A resubmitted Workflow replaces the one that it repeats.
-        listed
-            .runs
-            .retain(|earlier| !(run.is_automatic() && earlier.is_automatic() && earlier.due == run.due));
+        if run.is_automatic() {
+            listed.runs.retain(|earlier| !earlier.is_automatic() || earlier.due != run.due);
+        }
         listed.runs.insert(run);
         listed.causes.extend(to_cause(workflow));
     }
     let Some(Time(last_scheduled)) = status.last_scheduled_time else { return listed };
     let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
     let is_last_deleted = due_times.iter().all(|due| *due < last_scheduled);
-    let oldest_success = find_start_of_kept_successes(cron, &listed.runs, now);
-    // In these two cases a success would still be visible, so a last run that is gone has failed.
-    if has_only_failed || oldest_success.is_some() {
-        if is_last_deleted && oldest_success < Some(last_scheduled) {
+    let successes_kept_from = find_start_of_kept_successes(cron, &listed.runs, now);
+    let would_success_be_visible = has_only_failed || successes_kept_from.is_some();
+    if would_success_be_visible {
+        // The last run is gone, and a success would not be, so it has failed.
+        if is_last_deleted && successes_kept_from.is_none_or(|kept_from| kept_from < last_scheduled) {
             listed.add_deleted_failure(last_scheduled);
         }
     } else {
@@ -260,7 +264,8 @@ fn list_runs(
         };
         listed.runs.retain(|run| run.failed_at().is_none() || !is_followed_by_gap(run));
         // If the controller has counted only successes, the deleted run is taken as one too.
-        listed.lacks_last_outcome = is_last_deleted && (status.failed > 0 || status.succeeded == 0);
+        let has_only_succeeded = status.succeeded > 0 && status.failed == 0;
+        listed.lacks_last_outcome = is_last_deleted && !has_only_succeeded;
     }
     listed
 }
@@ -275,9 +280,10 @@ fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMilli
     let strategy = &cron.spec.workflow_spec.ttl_strategy;
     let ttl = strategy.seconds_after_success.or(strategy.seconds_after_completion);
     let ttl = ttl.and_then(|seconds| u32::try_from(seconds).ok());
-    // A success that has outlived the TTL is from before it was set, so newer ones may have expired.
+    // Argo also deletes a success once it is older than the TTL. One that still exists predates that setting,
+    // and newer ones may have been deleted, so it is skipped.
     let kept_from = ttl.map_or(UnixMillis::ZERO, |seconds| now.minus(Millis::from_secs(seconds.into())));
-    runs.iter().find(|run| run.succeeded_at() >= Some(kept_from)).map(|run| run.due)
+    runs.iter().find(|run| run.succeeded_at().is_some_and(|ended| ended >= kept_from)).map(|run| run.due)
 }
 
 /// Returns whether the controller has counted a failure for every time that was due.
@@ -288,10 +294,17 @@ fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[T
     }
     let open = workflows.iter().filter(|workflow| workflow.status.finished_at.is_none()).count();
     let counted = status.failed.saturating_add(open);
-    let mut due_times = due_times_after(timetables, metadata.creation_timestamp.0);
-    // True if no more times were due than were counted. Very many failures are accepted without that search.
-    counted >= MAX_COUNTED_FAILURES
-        || due_times.nth(counted).is_none_or(|due| Some(Time(due)) > status.last_scheduled_time)
+    // Stepping through very many due times would be slow, and so many failures are proof enough.
+    if counted >= MAX_COUNTED_FAILURES {
+        return true;
+    }
+    // Skip one due time for each counted run. If the next one has been scheduled too, a run is unaccounted
+    // for.
+    let Time(created) = metadata.creation_timestamp;
+    match (due_times_after(timetables, created).nth(counted), status.last_scheduled_time) {
+        (None, _) | (_, None) => true,
+        (Some(first_uncounted), Some(Time(last_scheduled))) => first_uncounted > last_scheduled,
+    }
 }
 
 /// Returns the time after which a due time without a record counts as missed. Before it, a deleted run may
@@ -325,8 +338,11 @@ fn to_run(workflow: &Workflow, cron: &str) -> Run {
     let scheduled = metadata.annotations.get("workflows.argoproj.io/scheduled-time");
     let scheduled =
         scheduled.and_then(|text| Time::deserialize(Value::from(text.as_str())).ok()).map(|time| time.0);
-    let due =
-        scheduled.filter(|due| metadata.name.starts_with(&format!("{cron}-{}", due.as_millis() / 1_000)));
+    let is_in_name = |due: &UnixMillis| {
+        let unix_seconds = due.as_millis() / 1_000;
+        metadata.name.starts_with(&format!("{cron}-{unix_seconds}"))
+    };
+    let due = scheduled.filter(is_in_name);
     let trigger = if due.is_some() { Trigger::Schedule } else { Trigger::Manual };
     Run { id: metadata.name.clone(), trigger, due: due.unwrap_or(created), queued, state }
 }

@@ -24,7 +24,7 @@ use crate::{
     http::MAX_PAGES,
     percent_encode_value,
 };
-use quorate_pipelines::{Labels, Run};
+use quorate_pipelines::{Labels, Run, Runs};
 use quorate_types::{Millis, UnixMillis, null_as_empty};
 
 const PAGE_SIZE: usize = 100;
@@ -217,18 +217,14 @@ impl Metadata {
         let settings = self.annotations.iter().filter(|(key, _)| key.starts_with("quorate/"));
         // Annotations come after labels, because a later tag takes precedence.
         let tags = bounded_labels(self.labels.iter().chain(settings).map(|(key, value)| to_tag(key, value)));
-        let is_failing = listed
-            .runs
-            .automatic()
-            .rev()
-            .take_while(|run| run.succeeded_at().is_none())
-            .any(|run| run.failed_at().is_some());
+        let is_failing = has_failed_since_last_success(&listed.runs);
         Definition {
             labels: Labels { name: bounded_text(&id), owners: vec![bounded_text(&self.namespace)], tags },
             id,
             created: Some(self.creation_timestamp.0),
-            // A change excuses earlier missed runs, since it may be a resume. It may also be a deploy, so it
-            // must not excuse a pipeline that is seen to fail.
+            // Runs that were missed before the last change of the spec do not count, because the change may
+            // have been a resume. It may also have been a deploy, so that does not apply to a pipeline that
+            // is failing.
             changed: (!is_failing).then(|| self.spec_changed()),
             listed_runs: Some(listed),
             ..Definition::default()
@@ -247,6 +243,12 @@ pub(super) fn describe_schedule(schedule: &str, zone: Option<&str>) -> String {
     bounded_text(&zone.map_or_else(|| schedule.to_owned(), |zone| format!("{schedule} in {zone}")))
 }
 
+/// Returns whether an automatic run has failed since the last automatic success.
+fn has_failed_since_last_success(runs: &Runs) -> bool {
+    let newest_first = runs.automatic().rev();
+    newest_first.take_while(|run| run.succeeded_at().is_none()).any(|run| run.failed_at().is_some())
+}
+
 /// Parses a schedule of Kubernetes or Argo: a cron expression or `@every DURATION`, with an optional time
 /// zone prefix. An interval counts from `anchor`, the last time that it was due.
 pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMillis) -> Option<Timetable> {
@@ -260,8 +262,10 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
     let Some(interval) = expression.trim().strip_prefix("@every ") else {
         return Timetable::cron(expression, zone, RepeatedHour::RunsTwice);
     };
-    let seconds = interval.trim().parse::<jiff::SignedDuration>().ok()?.as_secs().max(1).cast_unsigned();
+    let duration: jiff::SignedDuration = interval.trim().parse().ok()?;
+    let seconds = duration.as_secs().max(1).cast_unsigned();
+    let interval_millis = seconds.checked_mul(1_000)?;
     // Move the anchor back by whole intervals to 1970, so that earlier runs fit the timetable too.
-    let anchor = UnixMillis::new(anchor.as_millis() % seconds.checked_mul(1_000)?);
+    let anchor = UnixMillis::new(anchor.as_millis() % interval_millis);
     Some(Timetable::Interval { anchor, every: Millis::from_secs(seconds) })
 }

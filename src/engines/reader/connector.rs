@@ -95,12 +95,15 @@ impl EngineClient {
     }
 }
 
+/// Prepares the connection to an engine. For Airflow it only keeps the settings, because the login method
+/// depends on the version, which takes a request.
 fn link_to(engine: EngineType, endpoint: Endpoint, login: Login) -> Link {
     let kind = match engine {
         EngineType::Airflow => return Link::Airflow(endpoint, login),
         EngineType::Prefect => EngineKind::Prefect,
         EngineType::Dagster => EngineKind::Dagster,
-        // Each takes a plain token at the URL as it is given.
+        // These need only a bearer token and the unchanged URL, which is what a Kubernetes connection
+        // provides.
         EngineType::Temporal | EngineType::Kubernetes | EngineType::Argo => EngineKind::Kubernetes,
     };
     Link::Open(EngineClient::open(kind, endpoint, login).connection)

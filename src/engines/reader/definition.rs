@@ -120,9 +120,10 @@ impl ListedRuns {
 }
 
 impl Definition {
-    /// Completes `records` from this listing: its settings, the next due time, and placeholder runs for
-    /// missed times and for a failing trigger. The runs in `records` must have been read after the listing.
-    /// `planned` is from the latest [`History`](super::History).
+    /// Completes `records`, a pipeline's history, from this definition. It sets the settings and the next due
+    /// time, and adds placeholder runs for missed times and for a failing trigger. The runs in `records` must
+    /// have been read after the definition. `planned` is the due time of a run that the engine has created in
+    /// advance.
     pub fn describe(&self, records: &mut Pipeline, planned: Option<UnixMillis>, now: UnixMillis) {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
@@ -136,44 +137,7 @@ impl Definition {
         };
         // Remove the placeholders of an earlier call.
         records.runs.retain(|run| Self::is_recorded(&run.id));
-        let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
-        // If the engine has created that run, it has not yet worked out the next.
-        let unless_created = |due: UnixMillis| (Some(due) > last_due).then_some(due);
-        records.next_due = match &self.due_times {
-            DueTimes::Unknown | DueTimes::Unreadable => None,
-            DueTimes::Named(next) => {
-                // A named time can include jitter, which the run's start has and its due time lacks. An open run makes the
-                // engine skip the time on purpose, but nothing else shows a manual one that hangs.
-                let excuses_due_time = |run: &Run, due| {
-                    let is_open_or_later = run.state == RunState::Open || run.ready_since() >= due;
-                    let was_open = run.ready_since() <= due && run.ended_at() > Some(due);
-                    was_open || (run.is_automatic() && is_open_or_later)
-                };
-                let is_still_missed = |due: &UnixMillis| {
-                    *due <= now
-                        && !self.is_paused
-                        && !records.runs.iter().any(|run| excuses_due_time(run, *due))
-                };
-                // The engine has moved on from a time that it missed, so keep the one that it reported
-                // earlier.
-                records.next_due.filter(is_still_missed).or(unless_created(*next))
-            }
-            DueTimes::Moving(next) => {
-                unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
-            }
-            DueTimes::SinceLastRun { timetables, after } => planned
-                .and_then(unless_created)
-                .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
-            DueTimes::SinceLastSuccess { timetables, after } => {
-                // A paused pipeline misses nothing after its last run.
-                let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
-                // An engine that allows one run at a time has skipped on purpose while the last success ran.
-                let success = records.runs.automatic_successes().next_back().and_then(Run::succeeded_at);
-                let skipped_until = self.max_active_runs.and(success).unwrap_or_default();
-                add_missed_runs(records, timetables, skipped_until.max(*after), until);
-                first_due_after(timetables, now)
-            }
-        };
+        records.next_due = self.account_for_due_times(records, planned, now);
         if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
             // The trigger is failing now, so date the failure after any resume or manual success, which would
             // otherwise count as its repair.
@@ -183,6 +147,69 @@ impl Definition {
             let id = TRIGGER_RUN.to_owned();
             records.runs.insert(Run { id, trigger: Trigger::Event, due: since, queued: since, state });
         }
+    }
+
+    /// Returns when the next run is due, which is in the past if it is overdue. For an engine that deletes
+    /// failed runs, it instead adds a missed run to `records` for each past due time without a record.
+    fn account_for_due_times(
+        &self,
+        records: &mut Pipeline,
+        planned: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
+        // An engine may still report a time for which it has already created the run. The next time is then
+        // unknown.
+        let unless_created = |due: UnixMillis| last_due.is_none_or(|last_due| due > last_due).then_some(due);
+        match &self.due_times {
+            DueTimes::Unknown | DueTimes::Unreadable => None,
+            DueTimes::Named(next) => match records.next_due {
+                // The engine has moved on from a time that it missed, so keep the one that it reported
+                // earlier.
+                Some(earlier) if self.is_missed(earlier, &records.runs, now) => Some(earlier),
+                Some(_) | None => unless_created(*next),
+            },
+            DueTimes::Moving(next) => {
+                unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
+            }
+            DueTimes::SinceLastRun { timetables, after } => planned
+                .and_then(unless_created)
+                .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
+            DueTimes::SinceLastSuccess { timetables, after } => {
+                // A paused pipeline misses nothing after its last run.
+                let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
+                let mut from = *after;
+                // An engine that limits concurrent runs has skipped due times on purpose until the last
+                // success ended.
+                if self.max_active_runs.is_some()
+                    && let Some(ended) =
+                        records.runs.automatic_successes().next_back().and_then(Run::succeeded_at)
+                {
+                    from = from.max(ended);
+                }
+                add_missed_runs(records, timetables, from, until);
+                first_due_after(timetables, now)
+            }
+        }
+    }
+
+    /// Returns whether the time `due` has passed without a run, and neither a pause nor another run explains
+    /// that.
+    fn is_missed(&self, due: UnixMillis, runs: &Runs, now: UnixMillis) -> bool {
+        if due > now || self.is_paused {
+            return false;
+        }
+        let explains_gap = |run: &Run| {
+            // The engine skips a time on purpose while another run is open.
+            let was_open_then = run.ready_since() <= due && run.ended_at().is_some_and(|ended| ended > due);
+            // A manual run that is still open is no excuse, because nothing else would show that it hangs.
+            let is_open_now = run.is_automatic() && run.state == RunState::Open;
+            // Compare with the run's start, because `due` can include jitter, which the run's own due time
+            // lacks.
+            let has_started_since = run.is_automatic() && run.ready_since() >= due;
+            was_open_then || is_open_now || has_started_since
+        };
+        !runs.iter().any(explains_gap)
     }
 
     /// Returns whether the engine has a record of the run with this ID, and [`Self::describe`] has not added it.
@@ -245,13 +272,15 @@ impl Definition {
     }
 }
 
-/// Adds a missed run for each due time up to `until` that has neither a record nor a later success.
+/// Adds a missed run for each due time from `after` to `until` that has neither a record nor a later success.
 fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: UnixMillis, until: UnixMillis) {
-    let success = records.runs.automatic_successes().next_back().map(|run| run.due);
-    let start = after.max(success.max(records.created).unwrap_or_default());
-    // A repair or a pause excuses the runs before it, so the first ones after it are needed too.
-    let restarts = Vec::from_iter(list_repairs(records).filter(|time| *time > start));
-    for from in [start].into_iter().chain(restarts) {
+    let last_success = records.runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+    let start = after.max(last_success).max(records.created.unwrap_or_default());
+    // Only the first `MISSED_RUNS` are added. A resume or a manual success excuses the missed runs before it,
+    // so the first ones after each of those are needed too.
+    let mut starts = vec![start];
+    starts.extend(list_repairs(records).filter(|time| *time > start));
+    for from in starts {
         for due in due_times_after(timetables, from).take_while(|due| *due <= until).take(MISSED_RUNS) {
             if records.runs.automatic().all(|run| run.due != due) {
                 let id = format!("{MISSED_PREFIX}{}", Utc(due).to_rfc_3339());

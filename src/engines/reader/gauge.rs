@@ -128,12 +128,14 @@ impl EngineGauge {
                 else {
                     return Ok(GaugeReading::NoSuchObject);
                 };
-                // A paused pipeline has no gaps: a rerun would wait for the resume, and use up the only
-                // attempt.
+                // Gaps are failed runs that a policy may rerun. A paused pipeline reports none, because a
+                // rerun would wait for the resume, and use up the only attempt.
                 if gauge == PipelineGauge::Gaps && definition.is_paused {
                     return Ok(GaugeReading::Value(0));
                 }
-                let history = reader.read_history(definition, None, None, now).await?;
+                let known_runs = None;
+                let since = None;
+                let history = reader.read_history(definition, known_runs, since, now).await?;
                 let mut records = Pipeline { runs: history.runs, ..Pipeline::default() };
                 definition.describe(&mut records, history.planned, now);
                 Ok(GaugeReading::Value(gauge.value(&records)))

@@ -48,8 +48,8 @@ enum Stop {
 }
 
 /// Reads a pipeline's newest runs, and then the older successes and open runs that a verdict needs. Returns
-/// the history, and the records from which it was translated. The arguments are those of
-/// [`Reader::read_history`](super::Reader::read_history).
+/// the history, and the engine's records from which it was translated. `known` has the runs from the previous
+/// read, if there was one. With `since`, it reads enough to judge every time from then on.
 pub(super) async fn read_history<P: RunPages>(
     pages: &P,
     pipeline: &Definition,
@@ -71,6 +71,8 @@ pub(super) async fn read_history<P: RunPages>(
     let newest = pages.to_runs(&records);
     let mut history = History::default();
     if stop == Stop::Limit {
+        // The read was cut short. Record whether it has missed the newest success, or the start of the
+        // period.
         history.omits_owed_runs = newest.automatic_successes().next().is_none();
         history.period_cut_at = newest.iter().next().map(|oldest| oldest.due).filter(|due| *due > start);
     }
@@ -78,7 +80,8 @@ pub(super) async fn read_history<P: RunPages>(
     if stop == Stop::Limit || (stop == Stop::Enough && lacks_success) {
         // The newest runs have too few successes, so add one page of those.
         let one_page_is_enough = |_: &Runs| true;
-        read_pages(pages, Selection::Successes, 0, one_page_is_enough, &mut records).await?;
+        let no_further_records = 0;
+        read_pages(pages, Selection::Successes, no_further_records, one_page_is_enough, &mut records).await?;
     }
     // An old run that is stuck matters too. Without `known`, nothing rules one out.
     let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);
@@ -111,12 +114,14 @@ async fn read_pages<P: RunPages>(
             return Ok(Stop::EndOfList);
         }
         // Each check translates all records, so check again only once they have grown by a quarter.
-        if added >= limit || added - added_at_last_check > added_at_last_check / 4 {
+        let has_grown_by_a_quarter = added - added_at_last_check > added_at_last_check / 4;
+        if added >= limit || has_grown_by_a_quarter {
             added_at_last_check = added;
             let mut runs = pages.to_runs(records);
             // If the list is not ordered by due time, older runs may still have gaps, and do not count yet.
-            let complete_after = pages.complete_after(records);
-            runs.retain(|run| Some(run.due) > complete_after);
+            if let Some(complete_after) = pages.complete_after(records) {
+                runs.retain(|run| run.due > complete_after);
+            }
             if is_enough(&runs) {
                 return Ok(Stop::Enough);
             }

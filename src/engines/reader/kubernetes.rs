@@ -166,13 +166,15 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     let mut listed = ListedRuns { runs, causes, lacks_last_outcome: false };
     // The last scheduled Job has failed if it is gone, and no success was recorded since. That does not
     // follow while a Job is active, or if a short TTL can delete one before its success is recorded.
-    if let Some(Time(last)) = status.last_schedule_time
-        && status.active.is_empty()
-        && spec.job_template.spec.ttl_seconds_after_finished.is_none_or(|ttl| ttl >= MIN_RELIABLE_TTL_SECONDS)
-        && listed.runs.automatic().all(|run| run.due < last)
-        && status.last_successful_time < Some(Time(last))
-    {
-        listed.add_deleted_failure(last);
+    if let Some(Time(last_scheduled)) = status.last_schedule_time {
+        let is_job_gone = listed.runs.automatic().all(|run| run.due < last_scheduled);
+        let has_succeeded_since =
+            status.last_successful_time.is_some_and(|Time(success)| success >= last_scheduled);
+        let ttl_seconds = spec.job_template.spec.ttl_seconds_after_finished;
+        let has_short_ttl = ttl_seconds.is_some_and(|ttl| ttl < MIN_RELIABLE_TTL_SECONDS);
+        if is_job_gone && !has_succeeded_since && status.active.is_empty() && !has_short_ttl {
+            listed.add_deleted_failure(last_scheduled);
+        }
     }
     // Missed runs count only from the oldest success that is kept: manual successes can push the automatic
     // ones out of the history.
@@ -195,18 +197,24 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
 /// nothing shows whether that Job was manual.
 fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timetable]) -> Option<Run> {
     let Time(ended) = status.last_successful_time?;
-    if runs.iter().any(|run| run.succeeded_at() >= Some(ended)) {
+    let has_job = runs.iter().any(|run| run.succeeded_at().is_some_and(|success| success >= ended));
+    if has_job {
         return None;
     }
+    // The status has only the run's end. Assume that it was due at the last scheduled time before that.
     let last_due = |by: UnixMillis| last_due_by(timetables, by).unwrap_or(by);
-    let mut latest_due = last_due(ended.min(status.last_schedule_time?.0));
+    let Time(last_scheduled) = status.last_schedule_time?;
+    let mut latest_due = last_due(ended.min(last_scheduled));
     // If that due time has its own Job, which ended later, the success was a slow run of the time before.
     if runs.automatic().any(|run| run.due == latest_due && run.ended_at().is_none_or(|end| end > ended)) {
         latest_due = last_due(latest_due.minus(Millis::new(1)));
     }
     // Order it after every failure that ended before it, because it may be their manual repair.
     let earlier_failures = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
-    let due = earlier_failures.map(|run| run.due.plus(Millis::new(1))).fold(latest_due, UnixMillis::max);
+    let mut due = latest_due;
+    for failure in earlier_failures {
+        due = due.max(failure.due.plus(Millis::new(1)));
+    }
     let state = RunState::Succeeded { ended };
     Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
 }
@@ -214,8 +222,12 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
 fn to_run(job: &Job) -> Run {
     let Object { metadata, status, .. } = job;
     let Time(queued) = metadata.creation_timestamp;
-    let ended = |kind| Some(find_condition(job, kind)?.last_transition_time.map_or(queued, |time| time.0));
-    let state = match (ended("Complete"), ended("Failed")) {
+    // Returns when the Job reached this condition, if it has.
+    let reached_at = |kind| {
+        let condition = find_condition(job, kind)?;
+        Some(condition.last_transition_time.map_or(queued, |Time(time)| time))
+    };
+    let state = match (reached_at("Complete"), reached_at("Failed")) {
         (Some(ended), _) => {
             RunState::Succeeded { ended: status.completion_time.map_or(ended, |time| time.0) }
         }

@@ -136,11 +136,10 @@ impl Reader for PrefectReader {
         Box::pin(async move {
             let pages = DeploymentRuns { reader: self, id: &deployment.id, now, is_only_scheduled: false };
             let (mut history, _) = read_history(&pages, deployment, known, since).await?;
-            // Manual runs can crowd the scheduled ones out of the pages, so read those separately.
-            if history.omits_owed_runs
-                && deployment.schedule.is_some()
-                && !history.runs.iter().all(Run::is_automatic)
-            {
+            // Manual runs can crowd the scheduled ones out of the pages. If the read did not reach the newest
+            // automatic success, read the scheduled runs separately.
+            let has_manual_runs = !history.runs.iter().all(Run::is_automatic);
+            if history.omits_owed_runs && deployment.schedule.is_some() && has_manual_runs {
                 let pages = DeploymentRuns { is_only_scheduled: true, ..pages };
                 let (scheduled, _) = read_history(&pages, deployment, known, since).await?;
                 history = History {
@@ -148,6 +147,8 @@ impl Reader for PrefectReader {
                     ..scheduled
                 };
             }
+
+            // Work out the next due time from these runs.
             let mut records = Pipeline { runs: history.runs.clone(), ..Pipeline::default() };
             deployment.describe(&mut records, None, now);
             // A run seems overdue, but an earlier pause leaves the same gap as a dead scheduler. A planned
@@ -259,7 +260,8 @@ impl PrefectReader {
             runs["id"] =
                 json!({ "any_": Vec::from_iter(open.iter().take(MAX_FOLLOWED_RUNS).map(|run| &run.id)) });
         }
-        // The filter on deployments selects all of them, and leaves out subflows.
+        // A filter on deployments without any condition selects the runs of all of them, and leaves out
+        // subflows.
         let filter = json!({ "flow_runs": runs, "deployments": { "operator": "and_" }, "sort": "ID_DESC" });
         Ok(group_by_deployment(self.read_all("/flow_runs/filter", &filter).await?, now))
     }
@@ -296,7 +298,8 @@ impl PrefectReader {
         Err(RequestError::TooManyPages(MAX_PAGES))
     }
 
-    /// Returns a page, and whether it is known to be the last. It names no limit, because a server refuses one above its own.
+    /// Returns a page, and whether it is known to be the last. The request sets no page size, because a
+    /// server refuses one above its own maximum.
     async fn read_page<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -307,8 +310,8 @@ impl PrefectReader {
         body["offset"] = offset.into();
         let page: Vec<T> = self.connection.read(&Request::post(path, &body)).await?;
         // The server's page size is unknown, but is at least that of the longest page so far.
-        let longest = self.longest_page.fetch_max(page.len(), Ordering::Relaxed);
-        let is_last = page.is_empty() || page.len() < longest;
+        let longest_earlier_page = self.longest_page.fetch_max(page.len(), Ordering::Relaxed);
+        let is_last = page.is_empty() || page.len() < longest_earlier_page;
         Ok((page, is_last))
     }
 }

@@ -182,8 +182,8 @@ impl TemporalReader {
         Ok(self.get::<Described>(&format!("schedules/{}", percent_encode_value(id))).await?.info)
     }
 
-    /// Returns the runs that have started or ended since `since`, and marks the pipelines for which only the
-    /// full history can classify a run.
+    /// Returns the runs that have started or ended since `since`. A pipeline is also returned as `stale`, so
+    /// that the caller reads its history again, if one of its runs cannot be classified without that.
     async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -231,6 +231,7 @@ impl RunPages for ScheduledRuns<'_> {
             Selection::Successes => " AND ExecutionStatus = 'Completed'",
             Selection::Open => " AND ExecutionStatus = 'Running'",
         };
+        // Escape backslashes and quotes for a string in Temporal's query language.
         let id = self.schedule.id.replace('\\', "\\\\").replace('\'', "\\'");
         self.reader
             .read_page(&workflow_list(&format!("TemporalScheduledById = '{id}'{status}")), cursor)
@@ -253,16 +254,19 @@ fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) ->
     let oldest_retained = retained.iter().map(|run| run.due).min();
     let mut expired: Vec<Run> = Vec::new();
     for run in info.recent_actions.iter().filter_map(|action| action.to_run(schedule)) {
+        let is_retained = oldest_retained.is_some_and(|oldest| run.due >= oldest);
+        if is_retained {
+            continue;
+        }
         match run.state {
-            _ if oldest_retained.is_some_and(|oldest| run.due >= oldest) => {}
-            // This record is out of date, and the run may have succeeded, so earlier failures no longer
-            // count.
+            // An expired run has ended, so this state is out of date. It may have succeeded, so earlier
+            // failures no longer count.
             RunState::Open => expired.retain(|earlier| earlier.failed_at().is_none()),
             RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
         }
     }
-    // Both times matter: runs that an earlier Schedule with this ID started must stay automatic, or a deploy
-    // would excuse their failures.
+    // A backfill was due before the Schedule's creation, but started after it. A run that also started before
+    // is from an earlier Schedule with this ID. It must stay automatic, or a deploy would excuse its failure.
     let is_backfill = |run: &Run| {
         info.create_time.is_some_and(|super::Time(created)| run.due < created && run.queued >= created)
     };

@@ -89,31 +89,38 @@ pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
     if fields.len() != FIELD_BOUNDS.len() {
         return if schedule.starts_with('@') { parser.parse(schedule).ok() } else { None };
     }
-    // The engines and the library combine days of the month with weekdays differently if either has one of these.
-    if let [_, _, days, _, weekdays] = fields[..]
-        && (days.contains(['W', 'w']) || weekdays.contains('#'))
-        && ![days, weekdays].iter().any(|field| ["*", "?"].contains(field))
-    {
-        return None;
-    }
-    // Engines let a range wrap around, as in `22-2` or `FRI-MON`. The library refuses that, so split it in two.
-    let unwrap_range = |index: usize, item: &str| {
-        // Test the item by itself, with every other field a wildcard.
-        let mut alone = ["*"; FIELD_BOUNDS.len()];
-        alone[index] = item;
-        let (lowest, highest) = FIELD_BOUNDS[index];
-        match item.split_once('-') {
-            Some((from, to)) if !item.contains('/') && parser.parse(&alone.join(" ")).is_err() => {
-                format!("{from}-{highest},{lowest}-{to}")
-            }
-            Some(_) | None => item.to_owned(),
+    // `W` (nearest weekday) and `#` (nth weekday) are refused if both the days of the month and the weekdays
+    // are restricted, because the engines and the library then combine the two fields differently.
+    if let [_, _, days, _, weekdays] = fields[..] {
+        let is_wildcard = |field: &str| field == "*" || field == "?";
+        let has_extension = days.contains(['W', 'w']) || weekdays.contains('#');
+        if has_extension && !is_wildcard(days) && !is_wildcard(weekdays) {
+            return None;
         }
-    };
-    let rewrite = |index: usize, field: &str| {
-        Vec::from_iter(field.split(',').map(|item| unwrap_range(index, item))).join(",")
-    };
-    let rewritten = Vec::from_iter(fields.iter().enumerate().map(|(index, field)| rewrite(index, field)));
+    }
+    let mut rewritten = Vec::new();
+    for (index, field) in fields.iter().enumerate() {
+        let items = Vec::from_iter(field.split(',').map(|item| split_wrapping_range(&parser, index, item)));
+        rewritten.push(items.join(","));
+    }
     parser.parse(&rewritten.join(" ")).ok()
+}
+
+/// Rewrites a range that wraps around, such as the hours `22-2`, as two ranges: `22-23,0-2`. Engines allow
+/// such a range, but the library does not. Any other `item` of the cron field at `index` is returned
+/// unchanged.
+fn split_wrapping_range(parser: &CronParser, index: usize, item: &str) -> String {
+    // Test the item by itself, with every other field a wildcard.
+    let mut alone = ["*"; FIELD_BOUNDS.len()];
+    alone[index] = item;
+    let (lowest, highest) = FIELD_BOUNDS[index];
+    let has_step = item.contains('/');
+    match item.split_once('-') {
+        Some((from, to)) if !has_step && parser.parse(&alone.join(" ")).is_err() => {
+            format!("{from}-{highest},{lowest}-{to}")
+        }
+        Some(_) | None => item.to_owned(),
+    }
 }
 
 /// Returns the first time after `time` at which `cron` matches in `zone`. It searches with one UTC offset at
@@ -125,11 +132,14 @@ fn first_match_after(
     time: Timestamp,
 ) -> Option<Timestamp> {
     let second = SignedDuration::from_secs(1);
+    // Start at the first whole second after `time`.
     let mut from = Timestamp::from_second(time.as_second()).ok()?.checked_add(second).ok()?;
     for _ in 0..MAX_STEPS {
         let offset = zone.to_offset(from);
-        let local = cron.find_next_occurrence(&offset.to_datetime(from), true).ok()?;
+        let includes_start = true;
+        let local = cron.find_next_occurrence(&offset.to_datetime(from), includes_start).ok()?;
         let found = offset.to_timestamp(local).ok()?;
+        // The next time at which the zone's UTC offset changes.
         let change = zone.following(from).next().map(|transition| transition.timestamp());
         let is_repeated_later =
             || zone.to_ambiguous_timestamp(local).later().is_ok_and(|later| later > found);

@@ -41,7 +41,8 @@ impl AirflowReader {
     /// Returns the task of a run that failed first, with the error line from its log.
     async fn explain_failure(&self, tasks_path: &str) -> Result<Cause, RequestError> {
         let failed = self.list_tasks(tasks_path, &["failed"]).await?;
-        // Later failures often follow from the first. A task that never started was only marked as failed.
+        // Take the earliest failure, because later ones often follow from it. Tasks that never started come
+        // last: they were only marked as failed.
         let Some(task) = failed.iter().min_by_key(|task| (task.start_date.is_none(), task.end_date)) else {
             return Ok(Cause::RunEndedFromOutside);
         };
@@ -74,6 +75,7 @@ impl AirflowReader {
     /// for.
     async fn explain_wait(&self, tasks_path: &str) -> Result<Option<Cause>, RequestError> {
         let unfinished = self.list_tasks(tasks_path, &UNFINISHED_STATES).await?;
+        // A task is the more urgent, the earlier its state is in this list.
         let rank = |task: &TaskInstance| {
             UNFINISHED_STATES.iter().position(|state| task.state.as_deref() == Some(state))
         };
@@ -89,8 +91,8 @@ impl AirflowReader {
             let task = task_name(task);
             let pool = bounded_text(pool);
             match self.api.read::<Pool>(&request).await {
-                // The pool is full. The range excludes -1, which means unlimited.
-                Ok(Pool { slots, occupied_slots }) if (0..=occupied_slots).contains(&slots) => {
+                // An unlimited pool has -1 slots, and is never full.
+                Ok(Pool { slots, occupied_slots }) if slots >= 0 && occupied_slots >= slots => {
                     return Ok(Some(Cause::PoolFull { task, pool }));
                 }
                 Err(RequestError::Refused { status: StatusCode::NOT_FOUND, is_from_api: true, .. }) => {

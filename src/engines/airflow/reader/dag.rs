@@ -34,12 +34,16 @@ pub(super) fn to_listing(
     for dag in listed {
         let load_error = find_load_error(&dag, errors.as_deref().ok());
         let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
-        let was_recently_loaded = dag.last_parsed_time >= Some(Time(now.minus(RECENTLY_LOADED)));
+        let was_recently_loaded =
+            dag.last_parsed_time.is_some_and(|Time(parsed)| parsed >= now.minus(RECENTLY_LOADED));
+        let was_in_last_parse = last_parses
+            .get(&dag.fileloc)
+            .is_none_or(|parse_start| dag.last_parsed_time.is_some_and(|parsed| parsed >= *parse_start));
         // An error marks every DAG that its file ever had. It applies only to those that were in the file's
         // last successful parse, and to one that it names, such as a DAG with a cycle.
-        let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
-            dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied() || names_dag(error, &dag.dag_id)
-        });
+        let is_broken = load_error
+            .as_ref()
+            .is_some_and(|LoadError { error, .. }| was_in_last_parse || names_dag(error, &dag.dag_id));
         let dag = to_definition(dag, load_error);
         if !is_stale || is_broken {
             dags.push(dag);
@@ -61,9 +65,10 @@ fn find_last_parses(dags: &[ListedDag]) -> BTreeMap<Option<String>, Time> {
     let mut starts: BTreeMap<Option<String>, Time> = BTreeMap::new();
     // Go back from each file's newest time, for as long as the gaps are short enough for one parse.
     for (Time(time), file) in parsed.into_iter().rev() {
-        let Time(start) = starts.entry(file.clone()).or_insert(Time(time));
-        if start.since(time) <= SAME_PARSE {
-            *start = time;
+        let Time(earliest_in_parse) = starts.entry(file.clone()).or_insert(Time(time));
+        let gap = earliest_in_parse.since(time);
+        if gap <= SAME_PARSE {
+            *earliest_in_parse = time;
         }
     }
     starts
@@ -135,8 +140,9 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
     }
 }
 
-/// Returns the earliest time that is known to have been due without a run. That is `next_run`, which Airflow
-/// reports, unless Airflow has skipped earlier times. `last_due` is that of the newest scheduled run.
+/// Returns when the DAG's next run is, or was, due. That is `next_run`, which Airflow reports, unless Airflow
+/// has skipped an earlier due time without creating a run. `last_due` is the due time of the newest scheduled
+/// run.
 pub(crate) fn find_next_due(
     dag: &Definition,
     records: &Pipeline,
@@ -148,12 +154,23 @@ pub(crate) fn find_next_due(
     if next_run > now || dag.is_paused || dag.load_error.is_some() {
         return next_run;
     }
+    let mut next_due = next_run;
     // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
-    let reported_earlier = records.next_due.filter(|due| Some(*due) > last_due);
-    // While `max_active_runs` blocks new runs, count from the first due time after the block began.
+    // So a time that it reported at an earlier poll still counts, unless it has had its run.
+    if let Some(reported_earlier) = records.next_due
+        && last_due.is_none_or(|last_due| reported_earlier > last_due)
+    {
+        next_due = next_due.min(reported_earlier);
+    }
+    // Also compute the first due time after the last run. If `max_active_runs` blocks new runs, and has done
+    // so only since a later time, start from then.
     let blocked_since = dag.blocking_run(&records.runs).map(Run::ready_since);
     let known = KnownDueTimes { last_run: last_due, next_run };
     let schedule = dag.schedule.as_deref().unwrap_or_default();
-    let first_skipped = last_due.max(blocked_since).and_then(|start| first_due_after(schedule, known, start));
-    reported_earlier.into_iter().chain(first_skipped).fold(next_run, UnixMillis::min)
+    if let Some(start) = last_due.max(blocked_since)
+        && let Some(first_skipped) = first_due_after(schedule, known, start)
+    {
+        next_due = next_due.min(first_skipped);
+    }
+    next_due
 }

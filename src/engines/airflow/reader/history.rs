@@ -40,6 +40,7 @@ enum Stop {
 impl AirflowReader {
     /// Reads a DAG's newest runs, and then any older ones that a verdict needs: successes, the start of an
     /// ongoing failure, and open runs. With `since`, it reads enough to judge every time from then on.
+    /// `known` has the runs from the previous read, if there was one.
     pub(super) async fn read_dag_history(
         &self,
         dag: &Definition,
@@ -59,27 +60,33 @@ impl AirflowReader {
         if stop == Stop::Limit && !has_automatic_runs {
             return Err(RequestError::TooManyManualRuns(limit));
         }
+        // Whether some of the runs since the newest automatic success remain unread.
         let mut omits_owed_runs = false;
-        match stop {
-            Stop::EndOfList => {}
-            _ if has_automatic_runs => omits_owed_runs = reading.read_older_runs(oldest, start).await?,
-            Stop::Enough | Stop::Limit => reading.read_last_manual_success(start).await?,
+        let has_older_runs = stop != Stop::EndOfList;
+        if has_older_runs && has_automatic_runs {
+            omits_owed_runs = reading.read_older_runs(oldest, start).await?;
+        } else if has_older_runs {
+            reading.read_last_manual_success(start).await?;
         }
+
         // An old run that is stuck matters too. Without `known`, nothing rules one out.
         let may_have_older_open_runs = known.is_none_or(|known| {
             known.iter().any(|run| run.state == RunState::Open && !reading.runs.contains_key(&run.id))
         });
-        if stop != Stop::EndOfList && may_have_older_open_runs {
+        if has_older_runs && may_have_older_open_runs {
             let never_enough = |_: &Reading<'_>| false;
             reading
                 .read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, never_enough)
                 .await?;
         }
+
         let queue_times = reading.find_queue_times(now).await?;
         let mut runs = Vec::from_iter(reading.runs.values().map(DagRun::to_run));
         for run in &mut runs {
             run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
         }
+        // If the limit was reached before the start of the period, the history covers only the time from
+        // `oldest`.
         let period_cut_at = (stop == Stop::Limit && oldest > start).then_some(oldest);
         Ok(History { runs: runs.into(), omits_owed_runs, period_cut_at, planned: None })
     }
@@ -101,7 +108,8 @@ impl Reading<'_> {
     }
 
     /// Reads the successes before `oldest`, the oldest run read so far, and the first runs of a series of
-    /// failures that began before it. Returns whether some runs of that series remain unread.
+    /// failures that began before it. Returns whether some runs of that series remain unread. Only successes
+    /// before `start` count as enough.
     async fn read_older_runs(&mut self, oldest: UnixMillis, start: UnixMillis) -> Result<bool, RequestError> {
         let field = self.reader.sort_field();
         // Add a millisecond, because Airflow's times have microseconds, which ours lack.
@@ -111,31 +119,43 @@ impl Reading<'_> {
             self.read_pages(&successes, MAX_SEARCHED_RUNS, |reading| reading.has_successes(start)).await?;
         }
         let successes = self.automatic().filter(|run| run.has_succeeded());
-        let mut failing_after = successes.map(DagRun::sort_time).max().unwrap_or_default();
-        // The failures start after the newest success. If a manual success then repaired the DAG, a second
-        // round reads those after the repair.
-        for _ in ["success", "repair"] {
-            // The pages that were already read cover all runs since then.
-            if failing_after >= oldest {
-                return Ok(false);
-            }
-            let following = format!("order_by={field}&{field}_gte={}&{older}", query_time(failing_after));
-            if self.read_first_page(&following).await? == Stop::EndOfList {
-                return Ok(false);
-            }
-            let first_after_success =
-                self.automatic().map(DagRun::sort_time).filter(|time| *time > failing_after).min();
-            let manual_successes =
-                self.runs.values().filter(|run| run.has_succeeded()).map(DagRun::sort_time);
-            match manual_successes.filter(|time| Some(*time) > first_after_success).min() {
-                Some(repair) => failing_after = repair,
-                None => break,
-            }
+        let failing_after = successes.map(DagRun::sort_time).max().unwrap_or_default();
+        // The failures start after the newest automatic success.
+        if self.read_runs_following(failing_after, oldest, &older).await? == Stop::EndOfList {
+            return Ok(false);
         }
-        Ok(true)
+        // If a manual success then repaired the DAG, the current failures start after that instead.
+        let Some(repair) = self.find_manual_repair(failing_after) else { return Ok(true) };
+        Ok(self.read_runs_following(repair, oldest, &older).await? != Stop::EndOfList)
     }
 
-    /// Reads the run from which `every` counts for a DAG without automatic runs: its last success, or else its first run.
+    /// Reads one page of the runs from `from` to `oldest`, oldest first. `older` is the query's filter for
+    /// that upper bound. Returns `EndOfList` if no run in between remains unread.
+    async fn read_runs_following(
+        &mut self,
+        from: UnixMillis,
+        oldest: UnixMillis,
+        older: &str,
+    ) -> Result<Stop, RequestError> {
+        // The pages that were already read cover all runs since `oldest`.
+        if from >= oldest {
+            return Ok(Stop::EndOfList);
+        }
+        let field = self.reader.sort_field();
+        self.read_first_page(&format!("order_by={field}&{field}_gte={}&{older}", query_time(from))).await
+    }
+
+    /// Returns the time of the first success that follows the first automatic run after `last_success`, the
+    /// newest automatic success. If no automatic run follows, it returns the time of the first success of
+    /// all.
+    fn find_manual_repair(&self, last_success: UnixMillis) -> Option<UnixMillis> {
+        let first_failure = self.automatic().map(DagRun::sort_time).filter(|time| *time > last_success).min();
+        let successes = self.runs.values().filter(|run| run.has_succeeded()).map(DagRun::sort_time);
+        successes.filter(|success| first_failure.is_none_or(|failure| *success > failure)).min()
+    }
+
+    /// For a DAG that only people start, reads its last success before `start`, or else its first run. The
+    /// time for which the DAG has gone without a success counts from that run.
     async fn read_last_manual_success(&mut self, start: UnixMillis) -> Result<(), RequestError> {
         let field = self.reader.sort_field();
         let has_success =
@@ -153,8 +173,8 @@ impl Reading<'_> {
     }
 
     /// Estimates when each run that lacks a queue time was queued, by run ID. Airflow 2 does not show when a
-    /// run last changed, but can filter on it. Doubling the age in that filter finds at least half of each
-    /// wait.
+    /// run last changed, but can filter on it. So this asks which runs have not changed for 5 minutes, 10
+    /// minutes, 20 minutes and so on. Each estimated wait is at least half of the real one.
     async fn find_queue_times(&self, now: UnixMillis) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
         let waiting = self.runs.values().filter(|run| run.lacks_queue_time());
         let mut queue_times = BTreeMap::from_iter(waiting.map(|run| (run.dag_run_id.clone(), now)));

@@ -45,7 +45,9 @@ impl StructuredLog {
             let line = match entry {
                 LogEntry::Structured { event, level, error_detail } => {
                     let raised = error_detail.as_ref().and_then(|chain| chain.first());
-                    last_exception = raised.or(last_exception);
+                    if raised.is_some() {
+                        last_exception = raised;
+                    }
                     if event == TASK_FAILURE {
                         task_exception = raised;
                     }
@@ -62,6 +64,7 @@ impl StructuredLog {
         match task_exception.or(last_exception) {
             Some(Exception { exc_type, exc_value }) if exc_value.is_empty() => Some(exc_type.clone()),
             Some(Exception { exc_type, exc_value }) => Some(format!("{exc_type}: {exc_value}")),
+            // Without a structured exception, search the log's text for an error line.
             None => last_error_line(&text).or(last_error).map(str::to_owned),
         }
     }

@@ -93,16 +93,19 @@ impl AirflowReader {
         let in_pool = format!("pool={}", percent_encode_value(&pool.name));
         let list = format!("{}?{in_pool}&state=scheduled", self.all_tasks_path());
         let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, 0))).await?;
-        let unpaused = page.entries.iter().filter(|task| can_run(&task.dag_id));
+        let unpaused = Vec::from_iter(page.entries.iter().filter(|task| can_run(&task.dag_id)));
         // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
-        let blocked_by_pool = unpaused.clone().filter(|task| task.pool_slots > pool.open_slots());
-        let waiting = blocked_by_pool.clone().count() as u64;
+        let blocked_by_pool =
+            Vec::from_iter(unpaused.iter().filter(|task| task.pool_slots > pool.open_slots()));
+        let waiting = blocked_by_pool.len() as u64;
         if waiting == 0 {
-            // The tasks of paused DAGs may have crowded out the others.
-            let is_known_empty = unpaused.count() > 0 || page.entries.len() >= page.total_entries;
-            return Ok(is_known_empty.then(Backlog::default));
+            // If the tasks of paused DAGs fill the whole page, others may be waiting on later pages.
+            let is_crowded_out = unpaused.is_empty() && page.entries.len() < page.total_entries;
+            return Ok(if is_crowded_out { None } else { Some(Backlog::default()) });
         }
-        let oldest_wait = blocked_by_pool.filter_map(|task| Some(task.scheduled_when?.0)).min();
+        // The backlog is moving if one of the pool's tasks has ended recently, while these were waiting.
+        let oldest_wait =
+            blocked_by_pool.iter().filter_map(|task| task.scheduled_when).map(|time| time.0).min();
         let since = query_time(Backlog::moving_since(oldest_wait, now));
         // `duration_gte` leaves out empty tasks, which the scheduler ends at once, without a slot.
         let ended = format!("{in_pool}&state=success&state=failed&duration_gte=0.01&end_date_gte={since}");

@@ -21,36 +21,47 @@ pub(super) struct KnownDueTimes {
     pub(super) next_run: UnixMillis,
 }
 
-/// Returns the first due time after `start`. It is `None` for a timetable that is neither a cron expression nor an interval.
+/// Returns the first time after `start` at which `schedule` is due, but no later than the known next run.
+/// Returns `None` for a timetable that is neither a cron expression nor an interval.
 pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
     if let Some(interval) = parse_interval(schedule) {
         // Step back from the next run by as many whole intervals as stay after `start`.
-        let intervals = known.next_run.since(start.plus(Millis::new(1))).as_millis() / interval.as_millis();
+        let just_after_start = start.plus(Millis::new(1));
+        let intervals = known.next_run.since(just_after_start).as_millis() / interval.as_millis();
         return Some(known.next_run.minus(interval.times(intervals)));
     }
     let cron = parse_cron(schedule)?;
-    // The time zone is unknown, so find the UTC offsets at which the known times match the expression.
-    let offsets_fitting = |time| {
-        let is_due = |offset: &Offset| {
-            to_local(*offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
-        };
-        Vec::from_iter(
-            OFFSET_QUARTERS.filter_map(|quarters| Offset::from_seconds(quarters * 900).ok()).filter(is_due),
-        )
-    };
-    let offsets_now = offsets_fitting(known.next_run);
-    let mut offsets_then = known.last_run.map(offsets_fitting).unwrap_or_default();
-    // One time zone's offsets differ at most by daylight saving time.
-    offsets_then.retain(|then| {
-        offsets_now
-            .iter()
-            .any(|now| [0, CLOCK_CHANGE_SECONDS].contains(&(now.seconds() - then.seconds()).abs()))
-    });
-    // The last run fits no offset if the schedule has changed since.
-    let offsets = if offsets_then.is_empty() { offsets_now } else { offsets_then };
-    // Take the latest candidate, so that no run counts as missed too early.
+    // The time zone is unknown. Take the latest result for any plausible one, so that no run counts as missed
+    // early.
+    let offsets = guess_utc_offsets(&cron, known);
     let latest = offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()?;
     Some(latest.min(known.next_run))
+}
+
+/// Returns the UTC offsets that the schedule's time zone may have had at its last run. If that run is unknown
+/// or fits none, as after a change of the schedule, it returns those that fit the next run.
+fn guess_utc_offsets(cron: &Cron, known: KnownDueTimes) -> Vec<Offset> {
+    let at_next_run = offsets_at_which_due(cron, known.next_run);
+    let Some(last_run) = known.last_run else { return at_next_run };
+    // One time zone's offsets differ at most by daylight saving time.
+    let may_be_same_zone = |one: &Offset, other: &Offset| {
+        let difference_seconds = (one.seconds() - other.seconds()).abs();
+        difference_seconds == 0 || difference_seconds == CLOCK_CHANGE_SECONDS
+    };
+    let mut at_last_run = offsets_at_which_due(cron, last_run);
+    at_last_run.retain(|last| at_next_run.iter().any(|next| may_be_same_zone(next, last)));
+    if at_last_run.is_empty() { at_next_run } else { at_last_run }
+}
+
+/// Returns every UTC offset in which `time` matches `cron`.
+fn offsets_at_which_due(cron: &Cron, time: UnixMillis) -> Vec<Offset> {
+    const SECONDS_PER_QUARTER: i32 = 15 * 60;
+    let all =
+        OFFSET_QUARTERS.filter_map(|quarters| Offset::from_seconds(quarters * SECONDS_PER_QUARTER).ok());
+    let is_due = |offset: &Offset| {
+        to_local(*offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
+    };
+    all.filter(is_due).collect()
 }
 
 fn to_local(offset: Offset, time: UnixMillis) -> Option<DateTime> {

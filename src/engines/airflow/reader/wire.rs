@@ -126,7 +126,8 @@ impl DagRun {
     pub(super) fn trigger(&self) -> Trigger {
         match (self.run_type.as_deref(), self.triggered_by.as_deref()) {
             (Some("scheduled"), _) => Trigger::Schedule,
-            // A backfill takes over a scheduled run that it repeats, and only the ID shows that. The run is still owed.
+            // A backfill that repeats a scheduled run changes its type, but not its ID. It still counts as
+            // scheduled.
             (Some("backfill"), _) if self.dag_run_id.starts_with("scheduled__") => Trigger::Schedule,
             (Some("asset_triggered" | "dataset_triggered"), _) => Trigger::Event,
             // Early versions of Airflow 3 call a run that a task has started manual.
@@ -146,18 +147,19 @@ impl DagRun {
 
     /// Translates a run of Airflow 3, or of Airflow 2, which has neither `run_after` nor `queued_at`.
     pub(super) fn to_run(&self) -> Run {
+        let is_airflow_3 = self.run_after.is_some();
         // In Airflow 2, the logical date of a scheduled run is the start of its interval, and it is due at the end.
         let covers_interval =
-            self.run_after.is_none() && matches!(self.run_type.as_deref(), Some("scheduled" | "backfill"));
+            !is_airflow_3 && matches!(self.run_type.as_deref(), Some("scheduled" | "backfill"));
         let due = match self.data_interval_end {
             Some(Time(end)) if covers_interval => end,
             Some(_) | None => self.sort_time(),
         };
-        // Without a queue time or a start, an open run gets the earliest possible time, so that it cannot
-        // look well by mistake.
+        // Without a queue time or a start, use the due time, which is the earliest possible, so that a stuck
+        // run is not overlooked. In Airflow 2, a run that has ended without a start uses its end.
         let queued = match self.queued_at.or(self.start_date) {
             Some(Time(queued)) => queued,
-            None if self.run_after.is_some() => due,
+            None if is_airflow_3 => due,
             None => self.end_date.map_or(due, |end| end.0),
         };
         let ended = self.end_date.map_or(queued, |end| end.0);

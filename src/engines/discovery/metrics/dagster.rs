@@ -96,7 +96,8 @@ impl MetricsPoller {
         }
         let failed = count("failed").map(|runs| [increase("dagster.runs_failed", runs, &json!({}))]);
         if failed.is_ok() {
-            // Only a successful count advances the period, so the next poll makes up for a failed one.
+            // Record up to when failures were counted. After a failed count, the next poll covers this period
+            // too.
             self.polled.insert(ALL_RUNS.to_owned(), now);
         }
         poll.add("dagster.runs_failed", failed);
@@ -129,8 +130,9 @@ impl MetricsPoller {
     }
 }
 
-/// Returns the series of all pools. `ended` has the IDs of runs that have ended but still hold slots. Those
-/// leaked slots count as open, so that no policy grows a pool because of them.
+/// Returns the series of all pools, from `data`, the response to [`STATE_QUERY`]. `ended` has the IDs of runs
+/// that have ended but still hold slots. Those leaked slots count as open, so that no policy grows a pool
+/// because of them.
 fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
     let mut samples = Vec::new();
     let tags = TagLimits::new(data);
@@ -149,6 +151,7 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         } else {
             Some(claimed.count() as u64)
         };
+        // Send nothing for a pool whose counts are missing from the response.
         let Some(active) = active else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
         let active_with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
@@ -160,8 +163,11 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
         let limit = pool["limit"].as_u64();
         samples.extend(limit.map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)));
-        // A leaked slot matters only in a pool that has a backlog, or no slot left.
-        if backlog.unwrap_or(pending) > 0 || pool["assignedStepCount"].as_u64() >= limit {
+        // A leaked slot matters only in a pool that has a backlog, no slot left, or no known limit.
+        let has_backlog = backlog.unwrap_or(pending) > 0;
+        let assigned_slots = pool["assignedStepCount"].as_u64();
+        let may_be_full = limit.is_none_or(|limit| assigned_slots.is_some_and(|assigned| assigned >= limit));
+        if has_backlog || may_be_full {
             holders_of_contended_pools.extend(items(&pool["assignedStepRunIds"]));
         }
     }

@@ -64,14 +64,22 @@ impl MetricsPoller {
         // The search stops after a page's worth of failures or at its page limit, so older ones may be
         // missing.
         let is_truncated = failed.len() >= RUNS_PER_PAGE || runs_examined >= RUNS_PER_PAGE * MAX_RUN_PAGES;
-        let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.creation_time)));
-        for (job, state) in self.dagster_jobs.due(failed.collect(), is_truncated, now) {
-            self.dagster_jobs.record(&job, history.count_failures(&job, &state, now).await?, now);
+
+        // One run can count for several jobs, assets and partitions.
+        let mut failures = Vec::new();
+        for run in &failed {
+            failures.extend(run.jobs().into_iter().map(|job| (job, run.creation_time)));
+        }
+        for (job, state) in self.dagster_jobs.due(failures, is_truncated, now) {
+            let in_a_row = history.count_failures(&job, &state, now).await?;
+            self.dagster_jobs.record(&job, in_a_row, now);
         }
         Ok(self.dagster_jobs.counts().into_iter().map(|(job, count)| (job.labels(), count)).collect())
     }
 
-    /// Returns the samples for the newest result of [`Self::dagster_failures`].
+    /// Returns the gauges of failures in a row. `counts` has the labels and count of each failing job. A
+    /// series that one of the policies' `selectors` names is sent as zero if its jobs are known to be
+    /// healthy.
     pub(super) fn failure_samples(&self, counts: &[(Value, u64)], selectors: &[Selector]) -> Vec<Value> {
         let mut selected = sparse::selected_labels(selectors, METRIC, &["job", "asset", "partition"]);
         // Longer labels are shortened, so such a selector would never match a failure.
@@ -79,15 +87,16 @@ impl MetricsPoller {
             |label: &Value| label.as_str().is_none_or(|text| text.chars().count() <= MAX_LABEL_CHARS);
         selected.retain(|labels| is_short(&labels["asset"]) && is_short(&labels["partition"]));
         let jobs = &self.dagster_jobs;
-        let known = Vec::from_iter(jobs.known().map(|job| (job.labels(), jobs.has_recovered(job))));
-        // A selected series is zero only if every known job that it matches has recovered.
+        let recovery_by_labels =
+            Vec::from_iter(jobs.known().map(|job| (job.labels(), jobs.has_recovered(job))));
         let is_healthy = |wanted: &Value| {
             // A job that is missing from a truncated list may have failed before the oldest run in it.
-            let is_covered = !jobs.is_truncated() || known.iter().any(|(labels, _)| labels == wanted);
-            is_covered
-                && known
-                    .iter()
-                    .all(|(labels, has_recovered)| *has_recovered || !sparse::has_labels(labels, wanted))
+            if jobs.is_truncated() && !recovery_by_labels.iter().any(|(labels, _)| labels == wanted) {
+                return false;
+            }
+            let mut matching =
+                recovery_by_labels.iter().filter(|(labels, _)| sparse::has_labels(labels, wanted));
+            matching.all(|(_, has_recovered)| *has_recovered)
         };
         // A series without labels keeps the metric present while nothing fails.
         let mut samples = vec![gauge(METRIC, 0, &json!({}))];
@@ -103,8 +112,9 @@ struct History<'a> {
 }
 
 impl History<'_> {
-    /// Counts a job's failures since its last success or repair, up to [`MAX_IN_A_ROW`]. All times are the
-    /// creation times of runs, in seconds.
+    /// Counts a job's failures since its last success or repair, up to [`MAX_IN_A_ROW`]. A repair is a later
+    /// run that wrote the assets that a failed one left out. All times are the creation times of runs, in
+    /// seconds.
     async fn count_failures(
         &mut self,
         job: &DagsterJob,
@@ -126,6 +136,12 @@ impl History<'_> {
         if success >= state.newest_failed_run {
             return Ok(0);
         }
+        self.count_failures_since(job, success).await
+    }
+
+    /// Counts the failures of `job` after the time `success` that have not been repaired, up to
+    /// [`MAX_IN_A_ROW`].
+    async fn count_failures_since(&mut self, job: &DagsterJob, success: f64) -> Result<usize, ListError> {
         let mut counted_occasions = BTreeSet::new();
         let mut failures = 0;
         let mut repaired = 0;
@@ -162,12 +178,15 @@ impl History<'_> {
     async fn failures_since(&mut self, job: &DagsterJob, since: f64) -> Result<Vec<Run>, ListError> {
         let mut failed = Vec::new();
         let mut seen_occasions = BTreeSet::new();
+        // Collects every failure of the job, and returns whether it counts separately from those before it.
         let collect_and_check_if_new = |run: &Run| {
-            let is_own = run.creation_time > since && run.jobs().contains(job);
-            if is_own {
+            if run.creation_time > since && run.jobs().contains(job) {
                 failed.push(run.clone());
+                // An occasion is a launch or a date. `insert` returns false for one that was seen before.
+                run.occasions(job).into_iter().all(|occasion| seen_occasions.insert(occasion))
+            } else {
+                false
             }
-            is_own && run.occasions(job).into_iter().all(|occasion| seen_occasions.insert(occasion))
         };
         self.newest_runs(
             &job.filter("FAILURE", since),
@@ -186,7 +205,8 @@ impl History<'_> {
         Ok(self.repair_time(job, failed, |writer| is_manual_repair(writer, name)).await?.is_some())
     }
 
-    /// Returns whether the count of the run's own partition has restarted since it failed.
+    /// Returns whether the partition of the run `failed` has since been written, repaired or run
+    /// successfully.
     async fn is_partition_repaired(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
         // This count is for a single partition already, so its successes have been taken into account.
         if job.partition().is_some() {
@@ -200,31 +220,41 @@ impl History<'_> {
         {
             return Ok(true);
         }
-        Ok(self.is_repaired_manually(&of_partition, failed).await?
-            || self.last_success(&of_partition, failed.creation_time, 1).await? > failed.creation_time)
+        if self.is_repaired_manually(&of_partition, failed).await? {
+            return Ok(true);
+        }
+        let max_pages = 1;
+        let last_success = self.last_success(&of_partition, failed.creation_time, max_pages).await?;
+        Ok(last_success > failed.creation_time)
     }
 
     /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
     async fn last_success(&mut self, job: &DagsterJob, since: f64, pages: usize) -> Result<f64, ListError> {
-        let written = match &job.subject {
+        let search_from = match &job.subject {
             Subject::Job { .. } | Subject::Check { .. } => since,
+            // The last write of an asset is a success, so only later runs need to be searched.
             Subject::Asset(path) => self.last_write(job, path).await?.max(since),
         };
         // A run can succeed without writing its asset, so the runs are read for an asset too.
-        let succeeded =
-            self.newest_runs(&job.filter("SUCCESS", written), 1, pages, |run| run.resets(job)).await?;
-        Ok(succeeded.first().map_or(written, |run| run.creation_time.max(written)))
+        let filter = job.filter("SUCCESS", search_from);
+        let runs_wanted = 1;
+        let succeeded = self.newest_runs(&filter, runs_wanted, pages, |run| run.resets(job)).await?;
+        Ok(succeeded.first().map_or(search_from, |run| run.creation_time.max(search_from)))
     }
 
     /// Returns the creation time of the last run that really wrote the asset at `path`, or
     /// [`BEFORE_ALL_RUNS`].
     async fn last_write(&mut self, job: &DagsterJob, path: &[String]) -> Result<f64, ListError> {
         let events = self.writes(job, path, job.partition()).await?;
-        // A failed run counts if it failed for another asset. If it wrote all of them, a check has failed.
         for run in events.iter().map(|event| &event["runOrError"]) {
-            if run["status"] == "SUCCESS"
-                || (run["status"] == "FAILURE" && !self.unwritten_assets(&run["id"]).await?.is_empty())
-            {
+            let is_good_write = match run["status"].as_str() {
+                Some("SUCCESS") => true,
+                // A run that left some asset unwritten failed for that one. If it wrote them all, a check has
+                // failed.
+                Some("FAILURE") => !self.unwritten_assets(&run["id"]).await?.is_empty(),
+                Some(_) | None => false,
+            };
+            if is_good_write {
                 return deserialize_field(run, "/creationTime");
             }
         }
@@ -244,9 +274,12 @@ impl History<'_> {
         }
         // Start a second early, so that the newest failed run itself is included.
         let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
-        let failed = self.newest_runs(&filter, 1, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
+        let runs_wanted = 1;
+        let failed =
+            self.newest_runs(&filter, runs_wanted, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
         let Some(failed) = failed.first() else { return Ok(since) };
-        Ok(self.repair_time(job, failed, |_| true).await?.unwrap_or(since))
+        let any_run_counts = |_: &Value| true;
+        Ok(self.repair_time(job, failed, any_run_counts).await?.unwrap_or(since))
     }
 
     /// Checks whether later successful runs that `keep` accepts have written every asset that `failed` left
@@ -270,9 +303,9 @@ impl History<'_> {
                 .iter()
                 .map(|event| &event["runOrError"])
                 .find(|run| run["status"] == "SUCCESS" && keep(run));
-            oldest_repair =
-                oldest_repair.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or_default());
-            // This asset has not been written since the failure. Without any success, its time is zero.
+            let written_at = success.and_then(|run| run["creationTime"].as_f64()).unwrap_or(BEFORE_ALL_RUNS);
+            oldest_repair = oldest_repair.min(written_at);
+            // This asset has not been written since the failure.
             if oldest_repair <= failed.creation_time {
                 return Ok(None);
             }
@@ -294,7 +327,9 @@ impl History<'_> {
             events = self.materializations(path, None).await?;
             events.retain(|event| event["partition"].is_null());
         }
-        // For a count over many partitions, ignore the writes of backfills and of other dimension values.
+        // If `job` is not a single partition, keep a partition's write only if its run represents the whole
+        // job. A backfill does not, nor does a run for another value of the job's dimension (such as another
+        // region).
         if job.partition().is_none() {
             events.retain(|event| {
                 event["partition"].is_null()
@@ -304,6 +339,7 @@ impl History<'_> {
         Ok(events)
     }
 
+    /// Returns the newest events in which a run wrote the asset at `path`, in `partition` if given.
     async fn materializations(
         &mut self,
         path: &[String],

@@ -67,8 +67,9 @@ impl RunProgress {
         Self { logs: BTreeMap::new(), busy_at: now, clocks: BTreeMap::new(), polled_at: UnixMillis::ZERO }
     }
 
-    /// Returns the longest time for which waiting work has been stuck behind one limit. A run that holds the
-    /// limit and still logs events counts as progress, so its log is read one page further in each poll.
+    /// Returns the longest time, in seconds, for which waiting work has been stuck behind one concurrency
+    /// limit, or zero if nothing waits. A run that occupies the limit and still logs events counts as
+    /// progress, so its log is read one page further in each poll.
     pub(super) async fn stalled_seconds(
         &mut self,
         api: &EngineClient,
@@ -77,6 +78,7 @@ impl RunProgress {
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
         let Some((last_progress, quietest_holder)) = self.longest_stall(data, now)? else { return Ok(0) };
+        // If no run occupies the limit, there is no log to check.
         let Some(id) = quietest_holder else { return Ok(seconds_since(last_progress, now)) };
         let Some(position) = self.logs.get_mut(id) else {
             return Ok(seconds_since(last_progress, now));
@@ -92,8 +94,10 @@ impl RunProgress {
         Ok(if page["hasMore"] == true { 0 } else { seconds_since(last_progress.max(position.time), now) })
     }
 
-    /// Updates since when work has waited for each limit. For the limit with the oldest progress, returns the
-    /// time of that progress, and the ID of its run that has logged nothing for longest.
+    /// Finds the concurrency limit whose waiting work has seen no progress for longest, or `None` if nothing
+    /// waits. Returns the time of its last progress in Unix seconds, and the ID of its run that has been
+    /// silent for longest. Also updates `self.clocks`, which has the time since which work has waited for
+    /// each limit.
     fn longest_stall<'a>(
         &mut self,
         data: &'a Value,
@@ -101,20 +105,17 @@ impl RunProgress {
     ) -> Result<Option<(f64, Option<&'a str>)>, ListError> {
         let queued: Vec<Value> = deserialize_list(data, "/queued/results")?;
         // A large backfill pushes waiting runs out of the list.
-        let is_truncated = data["queued"]["count"].as_u64() > Some(queued.len() as u64);
+        let is_truncated = data["queued"]["count"].as_u64().is_some_and(|total| total > queued.len() as u64);
         let previous_clocks = std::mem::take(&mut self.clocks);
         let mut stalls = Vec::new();
         for (name, limit) in read_limits(data, &queued) {
-            // A new wait counts only from the previous poll: until then, that work waited for something else.
-            let oldest_wait =
-                limit.waits.iter().copied().reduce(f64::min).map(|time| time.max(seconds(self.polled_at)));
-            // The clock keeps running while anything waits, and restarts when a run starts under the limit.
-            let may_have_waiting_work = oldest_wait.is_some() || is_truncated;
-            let previous_clock =
-                if may_have_waiting_work { previous_clocks.get(&name).copied() } else { None };
-            let Some(since) = previous_clock.or(oldest_wait).map(|time| time.max(limit.last_start)) else {
+            let Some(waiting_since) =
+                self.waiting_since(&limit, previous_clocks.get(&name).copied(), is_truncated)
+            else {
                 continue;
             };
+            // A run that starts under the limit is progress, and restarts the clock.
+            let since = waiting_since.max(limit.last_start);
             self.clocks.insert(name, since);
             let logs = limit.holders.into_iter().filter_map(|id| self.logs.get(id).map(|log| (log.time, id)));
             let quietest = logs.min_by(|(left, _), (right, _)| left.total_cmp(right));
@@ -126,16 +127,33 @@ impl RunProgress {
         Ok(stalls.into_iter().min_by(|(left, _), (right, _)| left.total_cmp(right)))
     }
 
+    /// Returns since when work has waited for `limit`, in Unix seconds, or `None` if nothing waits.
+    /// `previous` is that time from the last poll, and `is_truncated` means that the list of queued runs is
+    /// incomplete.
+    fn waiting_since(&self, limit: &Limit<'_>, previous: Option<f64>, is_truncated: bool) -> Option<f64> {
+        let oldest_wait = limit.waits.iter().copied().reduce(f64::min);
+        let may_have_waiting_work = oldest_wait.is_some() || is_truncated;
+        if may_have_waiting_work && previous.is_some() {
+            return previous;
+        }
+        // A new wait counts only from the previous poll: until then, that work waited for something else.
+        oldest_wait.map(|created| created.max(seconds(self.polled_at)))
+    }
+
     /// Keeps a log position for each run in progress, and forgets those of the others.
     fn track_runs(&mut self, data: &Value, now: UnixMillis) -> Result<(), ListError> {
         let running: Vec<Value> = deserialize_list(data, "/running/results")?;
-        // A run that only waits for a slot has nothing to log.
-        let mut only_waits = BTreeMap::<Option<&str>, bool>::new();
+        // For each run that has steps in a pool, by ID: whether any of those steps has a slot.
+        let mut has_slot = BTreeMap::<Option<&str>, bool>::new();
         for step in pool_steps(data) {
-            *only_waits.entry(step["runId"].as_str()).or_insert(true) &= step["assignedTimestamp"].is_null();
+            *has_slot.entry(step["runId"].as_str()).or_default() |= !step["assignedTimestamp"].is_null();
         }
         let mut known = std::mem::take(&mut self.logs);
-        for run in running.iter().filter(|run| only_waits.get(&run["id"].as_str()) != Some(&true)) {
+        for run in &running {
+            // A run that only waits for a slot has nothing to log.
+            if has_slot.get(&run["id"].as_str()) == Some(&false) {
+                continue;
+            }
             let id: String = deserialize_field(run, "/id")?;
             let start = LogPosition { time: deserialize_field(run, "/updateTime")?, cursor: None };
             let position = known.remove(&id).unwrap_or(start);
@@ -167,24 +185,33 @@ fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Lim
         }
     }
     for run in items(&data["running"]["results"]) {
-        let names = run_limits(data, &tags, run).into_iter().map(|(name, _)| name);
-        // A run that is still starting has no steps, but Dagster reserves slots for its first ones.
+        // A run occupies its pools if they limit whole runs, or while it starts and Dagster reserves slots
+        // for it. Otherwise only its steps do, which were counted above.
         let holds_pools = limits_runs(data) || run["startTime"].is_null();
-        let held = names.filter(|name| holds_pools || matches!(name, LimitName::Tag(_)));
-        for name in held.chain([LimitName::RunQueue]) {
-            limits.entry(name).or_default().add_holder(&run["id"], &run["startTime"]);
+        for (name, _) in run_limits(data, &tags, run) {
+            if holds_pools || matches!(name, LimitName::Tag(_)) {
+                limits.entry(name).or_default().add_holder(&run["id"], &run["startTime"]);
+            }
         }
+        limits.entry(LimitName::RunQueue).or_default().add_holder(&run["id"], &run["startTime"]);
     }
     for run in queued {
         let applicable = run_limits(data, &tags, run);
         if applicable.iter().any(|(_, size)| *size == 0) {
             continue;
         }
-        let mut full = applicable;
-        full.retain(|(name, size)| limits.get(name).is_some_and(|limit| limit.holders.len() as u64 >= *size));
+        let mut waits_for = Vec::new();
+        for (name, size) in applicable {
+            let is_full = limits.get(&name).is_some_and(|limit| limit.holders.len() as u64 >= size);
+            if is_full {
+                waits_for.push(name);
+            }
+        }
         // A run that no full limit explains waits for the run queue itself.
-        let otherwise = full.is_empty().then_some(LimitName::RunQueue);
-        for name in full.into_iter().map(|(name, _)| name).chain(otherwise) {
+        if waits_for.is_empty() {
+            waits_for.push(LimitName::RunQueue);
+        }
+        for name in waits_for {
             limits.entry(name).or_default().waits.extend(run["creationTime"].as_f64());
         }
     }

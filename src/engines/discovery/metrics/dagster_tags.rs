@@ -21,14 +21,22 @@ impl TagLimits {
 
     /// Returns the name and the size of each limit that applies to a run.
     pub(super) fn of_run(&self, run: &Value) -> Vec<(String, u64)> {
-        let limits = self.rules.iter().enumerate().filter_map(|(index, rule)| {
-            let value = items(&run["tags"]).find(|tag| tag["key"] == rule["key"])?["value"].as_str()?;
-            // A rule limits each value of its tag separately, all values together, or one given value.
-            let group = if rule["value"]["applyLimitPerUniqueValue"] == true { value } else { "" };
-            let applies = rule["value"].as_str().is_none_or(|wanted| wanted == value);
-            applies.then_some((format!("tag {index} {group}"), rule["limit"].as_u64()?))
-        });
-        limits.collect()
+        let mut limits = Vec::new();
+        for (index, rule) in self.rules.iter().enumerate() {
+            let Some(tag) = items(&run["tags"]).find(|tag| tag["key"] == rule["key"]) else { continue };
+            let Some(value) = tag["value"].as_str() else { continue };
+            let Some(size) = rule["limit"].as_u64() else { continue };
+            let name = match rule["value"].as_str() {
+                // The rule limits only one value of the tag, and the run has another.
+                Some(limited_value) if limited_value != value => continue,
+                // Each value of the tag has its own limit.
+                None if rule["value"]["applyLimitPerUniqueValue"] == true => format!("tag {index} {value}"),
+                // All matching runs share one limit.
+                Some(_) | None => format!("tag {index} "),
+            };
+            limits.push((name, size));
+        }
+        limits
     }
 
     /// Counts how many of the `queued` runs could start together, beside the runs in progress.

@@ -50,16 +50,22 @@ impl FailingTriggers {
         now: UnixMillis,
     ) -> Result<Option<Value>, &ListError> {
         if let Some(finished) = self.reading.take_if(|task| task.is_finished()) {
-            self.count =
-                finished.await.ok().map(|read| read.map(|triggers| self.count_failing(&triggers, now)));
+            self.count = match finished.await {
+                Ok(Ok(triggers)) => Some(Ok(self.count_failing(&triggers, now))),
+                Ok(Err(error)) => Some(Err(error)),
+                Err(_panicked) => None,
+            };
         }
         let has_started_recently = (self.started_at..self.started_at.plus(READ_INTERVAL)).contains(&now);
         if self.reading.is_none() && !has_started_recently {
             self.started_at = now;
             self.reading = Some(tokio::spawn(read_triggers(api.clone())));
         }
-        let count = self.count.as_ref().map(Result::as_ref).transpose()?;
-        Ok(count.map(|count| gauge("dagster.failing_triggers", *count as u64, &json!({}))))
+        match &self.count {
+            Some(Ok(count)) => Ok(Some(gauge("dagster.failing_triggers", *count as u64, &json!({})))),
+            Some(Err(error)) => Err(error),
+            None => Ok(None),
+        }
     }
 
     /// Discards the times at which ticks are due, so that none is overdue.
@@ -78,11 +84,11 @@ impl FailingTriggers {
             // Dagster reports only future ticks, so a due time is remembered until a new tick or a changed
             // timetable changes this key.
             let key = json!([timetable, newest_tick]).to_string();
-            let due = previous_due_times
-                .get(&key)
-                .copied()
-                .filter(|due| Some(*due) > newest_tick)
-                .or_else(|| next_tick(trigger, now));
+            let due = match previous_due_times.get(&key) {
+                // No tick has happened since the remembered due time, so it is still awaited.
+                Some(&due) if newest_tick.is_none_or(|tick| due > tick) => Some(due),
+                Some(_) | None => next_tick(trigger, now),
+            };
             if let Some(due) = due {
                 self.due.insert(key, due);
             }

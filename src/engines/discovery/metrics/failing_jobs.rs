@@ -45,7 +45,24 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         is_truncated: bool,
         now: UnixMillis,
     ) -> Vec<(Job, JobState<Run>)> {
+        self.track_failures(failed, is_truncated, now);
+        let needs_read = |state: &JobState<Run>| {
+            state.has_unread_failure || state.has_ignored_failure || state.failures > 0
+        };
+        let mut due = Vec::from_iter(self.jobs.iter().filter(|(_, state)| needs_read(state)));
+        // Jobs that have failed again come first, by their failures in a row, because those are closest to an
+        // alert. The others follow, the least recently read first.
+        due.sort_by_key(|(_, state)| {
+            let urgency = if state.has_unread_failure { state.failures } else { 0 };
+            (Reverse(urgency), state.read_at)
+        });
+        due.into_iter().take(JOBS_PER_POLL).map(|(job, state)| (job.clone(), state.clone())).collect()
+    }
+
+    /// Marks each job that has a new failure in `failed` as unread, and forgets the jobs that no longer fail.
+    fn track_failures(&mut self, failed: Vec<(Job, Run)>, is_truncated: bool, now: UnixMillis) {
         self.is_truncated = is_truncated;
+        // For each job, its newest failed run (the first in the list) and its number of failed runs.
         let mut newest_and_count = BTreeMap::new();
         for (job, run) in failed {
             let (_, failed_runs) = newest_and_count.entry(job).or_insert((run, 0));
@@ -74,14 +91,6 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
                 self.jobs.insert(job, state);
             }
         }
-        let mut due = Vec::from_iter(self.jobs.iter().filter(|(_, state)| {
-            state.has_unread_failure || state.has_ignored_failure || state.failures > 0
-        }));
-        // Jobs that have failed again come first, those closest to a page ahead. The others take turns.
-        due.sort_by_key(|(_, state)| {
-            (Reverse(if state.has_unread_failure { state.failures } else { 0 }), state.read_at)
-        });
-        due.into_iter().take(JOBS_PER_POLL).map(|(job, state)| (job.clone(), state.clone())).collect()
     }
 
     /// Records the number of a job's failed runs since its last success.

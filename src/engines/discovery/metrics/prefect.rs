@@ -101,6 +101,36 @@ impl MetricsPoller {
         Ok(pools)
     }
 
+    /// Records the number of failures in a row of the deployment `id`. `runs` are its ended runs, newest
+    /// first, and `deployments` shows whether it is paused.
+    fn record_prefect_failures(
+        &mut self,
+        id: &String,
+        runs: &[Value],
+        deployments: &[Value],
+        now: UnixMillis,
+    ) {
+        let mut failures = Vec::new();
+        let mut covered_by_pause = Vec::new();
+        for run in runs.iter().take_while(|run| run["state_type"] != "COMPLETED") {
+            if is_covered_by_pause(run, &run["created"], deployments) {
+                covered_by_pause.push(run);
+            } else {
+                failures.push(run);
+            }
+        }
+        let is_old = |run: &&Value| {
+            parse_time(&run["state"]["timestamp"]).is_some_and(|time| now.since(time) > FAILURE_AGE)
+        };
+        // The count expires once its newest failure is old.
+        let count = if failures.iter().all(is_old) { 0 } else { failures.len() };
+        self.prefect_deployments.record(id, count, now);
+        // Failures that a pause covers count again after a resume, so the deployment must still be read.
+        if !covered_by_pause.iter().all(is_old) {
+            self.prefect_deployments.record_ignored_failure(id);
+        }
+    }
+
     /// Returns the samples of each deployment's failures in a row. Failures that a pause covers do not count.
     async fn prefect_failures(
         &mut self,
@@ -121,21 +151,9 @@ impl MetricsPoller {
         let deployments = find_deployments(api, &ids).await?;
         for (id, _) in due {
             let runs = last_ended_runs(api, &id).await?;
-            let (covered_by_pause, failures): (Vec<&Value>, Vec<&Value>) = runs
-                .iter()
-                .take_while(|run| run["state_type"] != "COMPLETED")
-                .partition(|run| is_covered_by_pause(run, &run["created"], &deployments));
-            let is_old = |run: &&Value| {
-                parse_time(&run["state"]["timestamp"]).is_some_and(|time| now.since(time) > FAILURE_AGE)
-            };
-            // The count expires once its newest failure is old.
-            let count = if failures.iter().all(is_old) { 0 } else { failures.len() };
-            self.prefect_deployments.record(&id, count, now);
-            // These count again after a resume, so the deployment must stay due for reads.
-            if !covered_by_pause.iter().all(is_old) {
-                self.prefect_deployments.record_ignored_failure(&id);
-            }
+            self.record_prefect_failures(&id, &runs, &deployments, now);
         }
+
         // Label each count with its deployment's name.
         let counts = self.prefect_deployments.counts();
         let ids = Vec::from_iter(counts.iter().take(RUNS_PER_PAGE).map(|(id, _)| *id));
@@ -252,11 +270,11 @@ async fn list_deployments(api: &EngineClient, filter: Value) -> Result<Vec<Value
 async fn last_ended_runs(api: &EngineClient, deployment: &str) -> Result<Vec<Value>, ListError> {
     let mut runs = Vec::new();
     // A run that crashed before it started has no end time, so those need a query of their own.
-    for (is_null, sort) in [(false, "END_TIME_DESC"), (true, "EXPECTED_START_TIME_DESC")] {
+    for (lacks_end_time, sort) in [(false, "END_TIME_DESC"), (true, "EXPECTED_START_TIME_DESC")] {
         let ended = json!({
             "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
             "deployment_id": { "any_": [deployment] },
-            "end_time": { "is_null_": is_null },
+            "end_time": { "is_null_": lacks_end_time },
         });
         runs.extend(list_runs(api, &json!({}), &ended, sort, MAX_IN_A_ROW).await?);
     }
@@ -325,6 +343,8 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
     late["id"] = json!({ "not_any_": in_process });
     filter["flow_runs"] = late.clone();
     let deployments = list_deployments(api, filter.clone()).await?;
+    // Count the late runs for which their deployment has a free slot, and subtract those that their queue
+    // holds back.
     let within_deployment_limits = count_within_limits(api, filter, &deployments).await?;
     let queues = api
         .list_prefect_items::<Value>(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool)))
@@ -336,7 +356,8 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
     Ok(within_deployment_limits.saturating_sub(held_by_queues))
 }
 
-/// Counts the late runs that exceed a queue's free slots. A paused queue has no slots.
+/// Counts the late runs that exceed a queue's free slots. `late` is the filter that selects late runs. A
+/// paused queue has no slots, and one without a limit holds back no run.
 async fn count_held_runs(
     api: &EngineClient,
     queue: &Value,
@@ -364,7 +385,8 @@ async fn count_within_limits(
     let mut runs: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
     for deployment in deployments {
         let slots = &deployment["global_concurrency_limit"];
-        if runs == 0 || slots["active"] != true {
+        let has_limit = slots["active"] == true;
+        if runs == 0 || !has_limit {
             continue;
         }
         let limit: u64 = deserialize_field(slots, "/limit")?;

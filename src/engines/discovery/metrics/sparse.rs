@@ -30,9 +30,10 @@ pub(super) fn has_labels(labels: &Value, wanted: &Value) -> bool {
     wanted.as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
 }
 
-/// Returns gauges for the highest values of `found`, which is sorted highest first, and for each of
-/// `selected`. A selected series that is not in `found` is sent as zero if `is_healthy` confirms that, and
-/// is omitted otherwise.
+/// Returns the gauges of a metric that may have too many series to send. `found` has the labels and value of
+/// each series, highest first, and only its first few are sent. The series in `selected`, which policies
+/// read, are always sent. One that is not in `found` is sent as zero if `is_healthy` confirms that, and is
+/// omitted otherwise.
 pub(super) fn samples(
     metric: &str,
     found: &[(Value, u64)],

@@ -64,14 +64,14 @@ impl DagsterReader {
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let Load { limits, queue } = self.query(LOAD_QUERY, json!({})).await?;
         let mut loads = Vec::from_iter(limits.concurrency_limits.iter().map(|pool| pool.load(&queue, now)));
+        // Each load comes with a time if it needs the second query: a run must have ended after that time.
         let Some(earliest) = loads.iter().filter_map(|(_, must_end_after)| *must_end_after).min() else {
             return Ok(loads.into_iter().map(|(load, _)| load).collect());
         };
         let data: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
         for ((load, must_end_after), pool) in loads.iter_mut().zip(&limits.concurrency_limits) {
-            let Some((backlog, must_end_after)) = load.backlog.as_mut().zip(*must_end_after) else {
-                continue;
-            };
+            let Some(backlog) = &mut load.backlog else { continue };
+            let Some(must_end_after) = *must_end_after else { continue };
             backlog.is_moving = runs(&data, "ended").any(|run| {
                 let mut pools = run["allPools"].as_array().into_iter().flatten();
                 // A run that was killed has ended without freeing its slot.
@@ -104,13 +104,17 @@ impl Pool {
             let startable = TagLimits::new(queue).count_startable(queue, own_runs("queued"));
             backlog.waiting = waiting_steps.clone().count() as u64 + startable;
         }
-        let waits = waiting_steps.map(|step| step.enqueued_timestamp);
-        let waits = waits.chain(own_runs("queued").filter_map(|run| run["creationTime"].as_f64()));
-        let since = Backlog::moving_since(waits.map(from_seconds).min(), now);
+
+        let step_waits = waiting_steps.map(|step| step.enqueued_timestamp);
+        let run_waits = own_runs("queued").filter_map(|run| run["creationTime"].as_f64());
+        let oldest_wait = step_waits.chain(run_waits).map(from_seconds).min();
+        // Only progress after this time shows that the backlog is moving.
+        let since = Backlog::moving_since(oldest_wait, now);
         // A step that got its slot only after a wait has taken it from a step that ended.
         backlog.is_moving = self.pending_steps.iter().any(|step| {
-            let earliest = since.max(from_seconds(step.enqueued_timestamp).plus(MIN_WAIT));
-            step.assigned_timestamp.is_some_and(|assigned| from_seconds(assigned) > earliest)
+            let Some(assigned) = step.assigned_timestamp.map(from_seconds) else { return false };
+            let has_waited = assigned > from_seconds(step.enqueued_timestamp).plus(MIN_WAIT);
+            has_waited && assigned > since
         });
         let load = PoolLoad {
             name: self.concurrency_key.clone(),

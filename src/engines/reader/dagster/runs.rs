@@ -121,9 +121,11 @@ impl DagsterReader {
             attempts.extend(newest.await?.into_iter().filter(|attempt| attempt.trigger_name().is_none()));
         }
         // A retry takes its trigger and due time from its first attempt, which may be older than these pages.
-        let seen = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
-        let roots = BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
-        let first_attempts = self.find_attempts(&Vec::from_iter(roots.difference(&seen).copied())).await?;
+        let read_ids = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
+        let first_attempt_ids =
+            BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
+        let unread_ids = Vec::from_iter(first_attempt_ids.difference(&read_ids).copied());
+        let first_attempts = self.find_attempts(&unread_ids).await?;
         attempts.extend(first_attempts);
         // A scheduled run was due at its tick, not at its creation.
         if names.is_schedule {
@@ -132,8 +134,9 @@ impl DagsterReader {
         Ok(History { runs: pages.to_runs(&attempts), ..history })
     }
 
-    /// Returns the known runs that have ended since `since`. A pipeline with a new run or a retry is marked
-    /// as stale instead, because those need their tick or their first attempt.
+    /// Returns the known runs that have ended since `since`. A pipeline with a new run or a retry is returned
+    /// as `stale` instead, so that the caller reads its history again. A run's ID is that of its first
+    /// attempt (`root`).
     pub(super) async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -157,12 +160,16 @@ impl DagsterReader {
                 // A manual run belongs to every pipeline of its job, except in the job of all assets.
                 let is_own =
                     attempt.trigger_name().map_or(names.job != ALL_ASSETS_JOB, |name| name == names.trigger);
+                let is_first_attempt = attempt.root_run_id.is_none();
                 match runs.iter().find(|run| run.id == attempt.root()) {
+                    // The run's state has not changed.
                     Some(run) if run.state == attempt.state() => {}
-                    Some(run) if attempt.root_run_id.is_none() && run.state == RunState::Open => {
+                    // The run has ended without a retry.
+                    Some(run) if is_first_attempt && run.state == RunState::Open => {
                         let changed = Run { state: attempt.state(), ..run.clone() };
                         changes.runs.entry(pipeline.id.clone()).or_default().push(changed);
                     }
+                    // The run is new, but belongs to another schedule or sensor of this job.
                     None if !is_own => {}
                     Some(_) | None => changes.stale.push(pipeline.id.clone()),
                 }

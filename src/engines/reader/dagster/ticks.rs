@@ -60,9 +60,9 @@ pub(super) const fn oldest_tick_time(now: UnixMillis) -> UnixMillis {
 }
 
 impl DagsterReader {
-    /// Moves the start of each failing schedule's or sensor's failure back to its first failed tick, and
-    /// caches that. If the search fails, the earliest failed tick seen so far is used, and the error is
-    /// returned.
+    /// Sets the start of each failing schedule's or sensor's failure to its first failed tick (evaluation),
+    /// and caches those times. If the search for the ticks fails, it uses the earliest one seen so far, and
+    /// returns the error.
     pub(super) async fn date_failures(
         &self,
         pipelines: &mut [Definition],
@@ -73,11 +73,12 @@ impl DagsterReader {
         let mut starts = BTreeMap::new();
         for Definition { id, trigger_failure, .. } in pipelines {
             let Some(failure) = trigger_failure else { continue };
-            let start = match &found {
+            let known_start = match &found {
                 Ok(found) => found.get(id).map(|at| FailureStart { at: *at, is_searched: true }),
                 Err(_) => earlier.get(id).copied(),
             };
-            let start = start.unwrap_or(FailureStart { at: failure.since, is_searched: false });
+            // Without either, only the newest failed tick is known, and a later call must still search.
+            let start = known_start.unwrap_or(FailureStart { at: failure.since, is_searched: false });
             failure.since = failure.since.min(start.at);
             starts.insert(id.clone(), FailureStart { at: failure.since, ..start });
         }
@@ -93,6 +94,7 @@ impl DagsterReader {
         earlier: &BTreeMap<String, FailureStart>,
         now: UnixMillis,
     ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
+        // First find each pipeline's last good tick, between its creation and its newest failed tick.
         let to_search = |pipeline: &'a Definition| {
             let before = pipeline.trigger_failure.as_ref()?.since;
             let after = oldest_tick_time(now).max(pipeline.created.unwrap_or_default().minus(Millis::new(1)));
@@ -117,19 +119,32 @@ impl DagsterReader {
                 periods.push(Search { statuses: FAILED, after: failing_after, ..search });
             }
         }
-        // Bisect all periods together, to find the first failed tick in each.
+        starts.extend(self.bisect_failures(periods).await?);
+        Ok(starts)
+    }
+
+    /// Returns the time of the first failed tick in each period, to within `PRECISION`, by pipeline ID. Each
+    /// period must end with a failed tick. All periods are bisected together, so that each step takes one
+    /// search.
+    async fn bisect_failures(
+        &self,
+        mut periods: Vec<Search<'_>>,
+    ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
+        let mut starts = BTreeMap::new();
         while !periods.is_empty() {
-            let midpoint = |period: &Search<'_>| {
-                period.after.plus(Millis::new(period.before.since(period.after).as_millis() / 2))
-            };
-            let halves =
-                Vec::from_iter(periods.iter().map(|period| Search { before: midpoint(period), ..*period }));
-            for ((period, half), found) in periods.iter_mut().zip(&halves).zip(self.search(&halves).await?) {
-                match found {
-                    Some(failed) => period.before = failed.min(half.before),
+            let mut first_halves = Vec::new();
+            for period in &periods {
+                let half_length = Millis::new(period.before.since(period.after).as_millis() / 2);
+                first_halves.push(Search { before: period.after.plus(half_length), ..*period });
+            }
+            let failed_ticks = self.search(&first_halves).await?;
+            for (index, period) in periods.iter_mut().enumerate() {
+                let midpoint = first_halves[index].before;
+                match failed_ticks[index] {
+                    Some(failed) => period.before = failed.min(midpoint),
                     // The first half has no failure. Overlap by a millisecond, so as not to skip a tick at
-                    // the boundary.
-                    None => period.after = half.before.minus(Millis::new(1)),
+                    // the midpoint.
+                    None => period.after = midpoint.minus(Millis::new(1)),
                 }
                 starts.insert(period.names.id(), period.before);
             }
@@ -146,7 +161,8 @@ impl DagsterReader {
         now: UnixMillis,
     ) -> Result<Option<UnixMillis>, RequestError> {
         let to_search = |doublings| {
-            let before = now.minus(Millis::from_secs(60_u64 << doublings));
+            let age_minutes = 2_u64.pow(doublings);
+            let before = now.minus(Millis::from_secs(age_minutes * 60));
             Search { names: Names::of(pipeline), statuses: GOOD, after: oldest_tick_time(now), before }
         };
         let found = self.search(&Vec::from_iter((0..AGE_DOUBLINGS).map(to_search))).await?;

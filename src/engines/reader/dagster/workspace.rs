@@ -143,6 +143,8 @@ impl DagsterReader {
             }
         }
         qualify_repeated_names(&mut pipelines);
+        // A failed search for the start of the failures does not fail the listing. It is reported in place of
+        // the blockers.
         let blockers = self.date_failures(&mut pipelines, now).await.map(|()| blockers);
         Ok(Listing { load_errors: Ok(load_errors), blockers, ..Listing::of(pipelines) })
     }
@@ -255,18 +257,24 @@ impl Instigator {
     /// Returns a schedule's timetables, and the time after which a due time without a run counts as missed.
     fn due_times(&self, now: UnixMillis) -> DueTimes {
         let Some(cron) = &self.cron else { return DueTimes::Unknown };
-        // Several expressions come as the text of a Python list.
+        // Several expressions come as the text of a Python list, such as `['0 1 * * *', '0 2 * * *']`. Split
+        // at the quotes, every second piece is an expression.
         let expressions =
             if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![&**cron] };
         let to_timetable =
             |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
         let oldest_visible_tick = oldest_tick_time(now);
         let last_tick = self.state.ticks.first().map(Tick::time);
+        let after = match last_tick.max(self.started()) {
+            // Nothing was missed up to the last tick or the schedule's start. Ticks older than the limit are
+            // not read.
+            Some(last_activity) => last_activity.max(oldest_visible_tick),
+            // The daemon has not seen the schedule yet.
+            None => now,
+        };
         DueTimes::SinceLastRun {
             timetables: expressions.into_iter().filter_map(to_timetable).collect(),
-            // Nothing was missed up to the last tick or the start. With neither, the daemon has not seen it
-            // yet.
-            after: last_tick.max(self.started()).map_or(now, |time| time.max(oldest_visible_tick)),
+            after,
         }
     }
 }

@@ -80,16 +80,19 @@ impl PrefectReader {
         let listed: Vec<Queue> = self.read_all("/work_pools/filter", &json!({})).await?;
         let mut full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
         // Backlog reads are limited, so pools of one slot, which no policy grows, come last.
-        full.sort_by_key(|pool| pool.concurrency_limit <= Some(1));
+        full.sort_by_key(|pool| pool.concurrency_limit.is_none_or(|slots| slots <= 1));
         let backlogs = self.read_backlogs(&full, now).await?;
-        // A server that does not count the active slots cannot show that a pool is full.
+        // A pool is left out if the server does not count its active slots.
         let to_load = |pool: &Queue| {
             Some(PoolLoad {
                 name: pool.name.clone(),
                 slots: pool.concurrency_limit,
                 used_slots: pool.active_slots?,
-                // Nothing waits for a slot of a pool that is not full.
-                backlog: backlogs.get(&pool.id).copied().unwrap_or(Some(Backlog::default())),
+                backlog: match backlogs.get(&pool.id) {
+                    Some(backlog_if_read) => *backlog_if_read,
+                    // The pool is not full, or is paused, so nothing waits for one of its slots.
+                    None => Some(Backlog::default()),
+                },
             })
         };
         Ok(listed.iter().filter_map(to_load).collect())
@@ -106,7 +109,11 @@ impl PrefectReader {
         let mut unread = pools.to_vec();
         for _ in 0..MAX_PAGES_OF_LATE_RUNS {
             let (page, has_all_runs) = self.list_late_runs(&unread).await?;
-            unread.retain(|pool| !has_all_runs && !page.iter().any(|run| run.is_in(pool)));
+            if has_all_runs {
+                unread.clear();
+            } else {
+                unread.retain(|pool| !page.iter().any(|run| run.is_in(pool)));
+            }
             late.extend(page);
         }
 

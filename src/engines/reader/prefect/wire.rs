@@ -184,7 +184,8 @@ impl FlowRun {
         if self.auto_scheduled {
             Trigger::Schedule
         } else if self.parent_task_run_id.is_some() || creator == Some("AUTOMATION") {
-            // A deployment does not show the automations that start it, just as it does not show its parent flows.
+            // An automation counts like a parent flow and not as an event, because the deployment lists
+            // neither.
             Trigger::Pipeline
         } else {
             Trigger::Manual

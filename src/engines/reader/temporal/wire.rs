@@ -166,8 +166,11 @@ impl Spec {
         (!parts.is_empty()).then(|| bounded_text(&parts.join(" and ")))
     }
 
-    /// Returns the seconds of a minute at which it can be due.
+    /// Returns the seconds of a minute (0 to 59) at which this Schedule can be due, from its intervals and
+    /// calendars.
     fn due_seconds(&self) -> BTreeSet<u8> {
+        // Durations look like `3600s`. One that is not a whole number counts as 1 s, which matches every
+        // second.
         let parse_modulo_minute = |text: &String| text.trim_end_matches('s').parse::<u64>().unwrap_or(1) % 60;
         let mut seconds = BTreeSet::new();
         for spec in &self.interval {

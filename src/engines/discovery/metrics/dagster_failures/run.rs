@@ -134,7 +134,9 @@ impl Run {
     /// Returns whether the run's success ends the failures of `job`.
     pub(super) fn resets(&self, job: &DagsterJob) -> bool {
         let subjects = self.subjects();
+        // A run counts for what it has selected, and in these cases also for more.
         let is_included_indirectly = match &job.subject {
+            // A run that completes a job counts for every selection of that job's ops (steps).
             Subject::Job { ops, .. } => {
                 self.completes_its_job() && self.job_with_ops(ops.clone()) == job.subject
             }
@@ -149,11 +151,13 @@ impl Run {
                     && self.asset_check_selection.iter().flatten().any(|check| check.asset_key.path == *path)
             }
         };
-        self.covers(job) && (is_included_indirectly || subjects.contains(&job.subject))
+        let is_for_same_partitions = self.covers(job);
+        is_for_same_partitions && (is_included_indirectly || subjects.contains(&job.subject))
     }
 
-    /// Returns the counts to which the run's failure adds: for each of its subjects, the overall count and
-    /// those of its partition. There are none if it is part of a backfill, or if Dagster will retry it.
+    /// Returns the keys of the failure counts to which this run's failure adds. Each job, asset or check that
+    /// the run has selected gets an overall count, one for the run's partition, and one for each dimension of
+    /// that partition. A run of a backfill, or one that Dagster will retry, adds to none.
     pub(super) fn jobs(&self) -> Vec<DagsterJob> {
         if self.is_backfill() || self.tag("dagster/will_retry") == Some("true") {
             return Vec::new();

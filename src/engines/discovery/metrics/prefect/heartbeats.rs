@@ -38,8 +38,10 @@ pub(super) async fn read_silences(
         let runs = list_runs(api, &offset, &running, "START_TIME_DESC", RUNS_PER_PAGE).await?;
         for (name, last_alive) in last_heartbeats(api, &runs).await? {
             if last_alive < cutoff {
+                let silent_seconds = now.since(last_alive).as_millis() / 1000;
+                // Runs can share a name, and then share a series.
                 let longest = by_name.entry(name).or_default();
-                *longest = (now.since(last_alive).as_millis() / 1000).max(*longest);
+                *longest = silent_seconds.max(*longest);
             }
         }
         is_complete = runs.len() < RUNS_PER_PAGE;

@@ -65,7 +65,8 @@ struct Stall {
     seconds: u64,
 }
 
-/// Returns the samples of the longest stall in each work pool, and of each deployment that has no pool.
+/// Returns the samples of the longest stall in each work pool, and of each deployment that has no pool. A
+/// stall is the time for which overdue runs have waited without any sign of progress.
 pub(super) async fn read_stalls(
     api: &EngineClient,
     pools: &BTreeMap<String, Value>,
@@ -100,18 +101,27 @@ pub(super) async fn read_stalls(
             samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": kind, "work_pool": name })));
         }
     }
-    // A deployment without a pool has a series only while it stalls, or if a policy selects it.
-    let labels = |deployment: &Value| json!({ "pool_kind": "none", "deployment": deployment });
-    let mut found =
-        Vec::from_iter(by_deployment.into_iter().map(|(name, seconds)| (labels(&json!(name)), seconds)));
-    found.sort_by_key(|(_, seconds)| Reverse(*seconds));
-    // A zero needs all labels of the series that it continues.
-    let selected = sparse::selected_labels(selectors, METRIC, &["deployment", "pool_kind"]);
-    let names = selected.iter().filter_map(|wanted| wanted.get("deployment"));
-    let selected = Vec::from_iter(names.map(labels));
-    let is_healthy = |wanted: &Value| overdue.is_complete && !overdue.waits_in_a_pool(&wanted["deployment"]);
-    samples.extend(sparse::samples(METRIC, &found, &selected, is_healthy));
+    samples.extend(deployment_samples(by_deployment, &overdue, selectors));
     Ok(samples)
+}
+
+/// Returns the samples of the deployments that have no pool, given the seconds of each one's stall by its
+/// name. A deployment has a series only while it stalls, or if one of the policies' `selectors` names it.
+fn deployment_samples(
+    stalls: BTreeMap<String, u64>,
+    overdue: &Overdue,
+    selectors: &[Selector],
+) -> Vec<Value> {
+    let labels = |deployment: &Value| json!({ "pool_kind": "none", "deployment": deployment });
+    let mut found = Vec::from_iter(stalls.into_iter().map(|(name, seconds)| (labels(&json!(name)), seconds)));
+    found.sort_by_key(|(_, seconds)| Reverse(*seconds));
+    // A selector may omit `pool_kind`. Add it, so that a zero has the same labels as the series that it
+    // continues.
+    let selector_labels = sparse::selected_labels(selectors, METRIC, &["deployment", "pool_kind"]);
+    let selected_names = selector_labels.iter().filter_map(|wanted| wanted.get("deployment"));
+    let selected = Vec::from_iter(selected_names.map(labels));
+    let is_healthy = |wanted: &Value| overdue.is_complete && !overdue.waits_in_a_pool(&wanted["deployment"]);
+    sparse::samples(METRIC, &found, &selected, is_healthy)
 }
 
 /// Lists overdue runs, at least some for each deployment that has any, together with those deployments.
@@ -155,6 +165,7 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
     let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
     for run in &overdue.runs {
         let deployment: String = deserialize_field(run, "/deployment_id")?;
+        // A run waits in its work queue. Without one, it waits for the process that serves its deployment.
         let path = match run["work_queue_id"].as_str() {
             Some(queue) => format!("/work_queues/{queue}"),
             None => format!("/deployments/{deployment}"),
@@ -164,12 +175,13 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
         if retries_in_process(run) {
             continue;
         }
-        let since = if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
+        let ready_at =
+            if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
         // A deployment's concurrency limit reschedules a run each time it refuses it, so count from the
         // original due time. Without a recent refusal, the run waits for its pool or a worker instead.
-        let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
-            && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
-        let since = if is_refused { &run["expected_start_time"] } else { since };
+        let is_recently_rescheduled = parse_time(ready_at).unwrap_or(now) > now.minus(USUAL_WAIT);
+        let is_refused = run["state_name"] == "AwaitingConcurrencySlot" && is_recently_rescheduled;
+        let since = if is_refused { &run["expected_start_time"] } else { ready_at };
         if is_covered_by_pause(run, since, &overdue.deployments) {
             continue;
         }
@@ -192,6 +204,7 @@ async fn read_stall(
     let queue_or_deployment = api.call(&wait.path, None).await?;
     let is_queue = wait.path.starts_with("/work_queues/");
     let pool = if is_queue { queue_or_deployment["work_pool_name"].as_str() } else { None };
+    // A filter that selects the runs of this queue, or of this deployment.
     let key = if pool.is_some() { "work_pool_queues" } else { "deployments" };
     let own_scope = json!({ key: { "id": { "any_": [queue_or_deployment["id"]] } } });
     let is_held_on_purpose = pool.is_some_and(|name| {
@@ -200,18 +213,21 @@ async fn read_stall(
     let last_progress = if is_held_on_purpose {
         Some(now)
     } else if let Some(deployment) = &wait.refused_by {
+        // The deployment's own concurrency limit is full, so progress is that of the runs that fill it.
         last_slot_use(api, deployment, now).await?
     } else if wait.is_pending {
         // Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
         last_end(api, &own_scope, since).await?
     } else if let Some(pool) = pool {
-        // Queues share the slots of their pool and of its workers.
+        // If the queue's own limit is full, only its runs can free a slot. Otherwise any run in the pool can.
         let pool_scope = json!({ "work_pools": { "name": { "any_": [pool] } } });
         let scope = if is_full(api, &queue_or_deployment).await? { own_scope } else { pool_scope };
         let ended = last_end(api, &scope, now).await?;
         let alive = last_heartbeat(api, &scope, now).await?;
-        // Progress needs both a worker that polls, and slots whose runs end or are alive.
-        parse_time(&queue_or_deployment["last_polled"]).min(ended.max(alive))
+        let last_run_activity = ended.max(alive);
+        let last_worker_poll = parse_time(&queue_or_deployment["last_polled"]);
+        // Progress needs both a worker that polls, and runs that end or are alive.
+        last_worker_poll.zip(last_run_activity).map(|(poll, activity)| poll.min(activity))
     } else {
         // Without a pool, the runs need only the process that serves their deployment.
         parse_time(&queue_or_deployment["last_polled"])
@@ -292,6 +308,6 @@ async fn last_heartbeat(
     });
     let answer = api.call("/events/filter", Some(json!({ "filter": heartbeats, "limit": 1 }))).await?;
     // Heartbeats can be turned off, so without any, a run that is not very old is assumed to be alive.
-    let assumed = (parse_time(&newest["start_time"]) > Some(cutoff)).then_some(now);
+    let assumed = parse_time(&newest["start_time"]).is_some_and(|started| started > cutoff).then_some(now);
     Ok(parse_time(&answer["events"][0]["occurred"]).or(assumed))
 }
