@@ -107,7 +107,9 @@ impl WatchFile {
         // Look at the lines first, so that a file with a syntax error can still be recognized.
         let has_line = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
         let has_destination = has_line("[[destination]]") || has_line("webhook_url_file=");
-        if has_line("metrics_to=") || has_line("[[query]]") || (has_line("state_dir=") && has_destination) {
+        let has_watcher_key = has_line("metrics_to=") || has_line("[[query]]");
+        // An agent's file has `state_dir` too, but no destinations for pages.
+        if has_watcher_key || (has_line("state_dir=") && has_destination) {
             return true;
         }
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {

@@ -95,7 +95,9 @@ impl Fleet {
         Self::resume(reader, overrides, FleetMemory::default(), depth, Purpose::Scan, progress).await
     }
 
-    /// Like [`Self::read`], but continues from the `memory` of an earlier fleet.
+    /// Reads all pipelines of an engine (its fleet) and judges them. `memory` has what an earlier run
+    /// remembered, and `depth` selects how much history is read. Fails only if the pipelines cannot be
+    /// listed.
     pub(crate) async fn resume(
         reader: Arc<dyn Reader>,
         overrides: Vec<Override>,
@@ -127,7 +129,8 @@ impl Fleet {
                 fleet.entries.entry(id).and_modify(|entry| entry.records.runs = runs.into());
             }
         }
-        // Screening saves reading the histories of healthy pipelines. It needs all open runs, however old.
+        // Screening clears healthy pipelines from a bulk read of their newest runs, which saves reading their
+        // histories. It needs all open runs, however old.
         if depth == Depth::Problems && fleet.knows_open_runs {
             fleet.screen(progress).await;
         }
@@ -186,19 +189,9 @@ impl Fleet {
         // An engine can stop listing pipelines whose code does not load, but they must still be judged.
         pipelines
             .extend(self.load_errors.iter().flatten().flat_map(|error| self.memory.list_hidden_by(error)));
-        let mut earlier_entries = std::mem::take(&mut self.entries);
-        let previous_listing = std::mem::replace(&mut self.memory.listed_at, started);
-        for definition in pipelines {
-            let entry = match earlier_entries.remove(&definition.id) {
-                Some(entry) => entry.with_listing(definition, &self.overrides, previous_listing, started),
-                None => self.memory.recall(
-                    Entry::new(definition, &self.overrides, started),
-                    previous_listing,
-                    started,
-                ),
-            };
-            self.entries.insert(entry.definition.id.clone(), entry);
-        }
+        let previous_listing = self.memory.listed_at;
+        self.memory.listed_at = started;
+        self.replace_entries(pipelines, previous_listing, started);
         self.listed_at = started;
         self.memory.record_vanished(&self.vanished, previous_listing);
         let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
@@ -226,6 +219,21 @@ impl Fleet {
         self.scheduler().is_some_and(|scheduler| !scheduler.is_healthy)
     }
 
+    /// Replaces the entries with those of `pipelines`, which were listed at `now`. Each keeps what is known
+    /// about its pipeline from the previous listing, or else from the memory.
+    fn replace_entries(&mut self, pipelines: Vec<Definition>, previous_listing: UnixMillis, now: UnixMillis) {
+        let mut earlier_entries = std::mem::take(&mut self.entries);
+        for definition in pipelines {
+            let entry = match earlier_entries.remove(&definition.id) {
+                Some(entry) => entry.with_listing(definition, &self.overrides, previous_listing, now),
+                None => {
+                    self.memory.recall(Entry::new(definition, &self.overrides, now), previous_listing, now)
+                }
+            };
+            self.entries.insert(entry.definition.id.clone(), entry);
+        }
+    }
+
     /// Reads and judges each of these pipelines. Those that got worse only because a due run does not exist
     /// yet are read again, until the scheduler has had time to create it.
     async fn read_histories(
@@ -235,28 +243,34 @@ impl Fleet {
         progress: &dyn Fn(Progress),
     ) {
         // Those with an overdue run come first, so that the scheduler's time passes while the others are read.
-        ids.sort_by_key(|id| self.entries[id].definition.next_run().is_none_or(|due| due > self.listed_at));
+        let is_overdue =
+            |id: &String| self.entries[id].definition.next_run().is_some_and(|due| due <= self.listed_at);
+        ids.sort_by_key(|id| !is_overdue(id));
         let status_before = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
         self.read_each(&ids, since, progress).await;
         let mut previous_awaiting_count = usize::MAX;
         loop {
             ids.retain(|id| {
                 let entry = &self.entries[id];
+                // A worse status sorts first.
                 let has_worsened = entry.status() < status_before[id];
                 has_worsened && entry.may_await_scheduler()
             });
-            let awaiting = ids.iter().map(|id| &self.entries[id]);
-            let Some(read_at) = awaiting.clone().map(|entry| entry.read_at).max() else { return };
-            let due = awaiting.filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
+            let awaiting = Vec::from_iter(ids.iter().map(|id| &self.entries[id]));
+            let Some(last_read_at) = awaiting.iter().map(|entry| entry.read_at).max() else {
+                return; // No pipeline is waiting for the scheduler.
+            };
+            let last_due =
+                awaiting.iter().filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
+            let has_had_time = last_read_at.since(last_due.min(self.listed_at)) >= SCHEDULER_LAG;
             let is_making_progress = ids.len() < previous_awaiting_count;
-            let has_had_time = read_at.since(due.min(self.listed_at)) >= SCHEDULER_LAG;
             // Keep waiting past the usual lag only while the scheduler is still creating these runs.
             if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
                 return;
             }
             previous_awaiting_count = ids.len();
-            let wait =
-                read_at.plus(SCHEDULER_CHECK_INTERVAL).since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
+            let next_read_at = last_read_at.plus(SCHEDULER_CHECK_INTERVAL);
+            let wait = next_read_at.since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
             self.read_each(&ids, since, progress).await;
         }

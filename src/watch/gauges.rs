@@ -75,6 +75,37 @@ pub fn gauge_names() -> impl Iterator<Item = String> {
     metrics.into_iter().map(Metric::full_name)
 }
 
+/// Returns the value of each of a pipeline's gauges that the latest read has confirmed.
+fn pipeline_values(fleet: &Fleet, entry: &Entry, is_paging: impl Fn(&Entry) -> bool) -> Vec<(Metric, u64)> {
+    let is_paused = entry.definition.is_paused;
+    let mut values = vec![(PAUSED, is_paused.into())];
+    // Report zeros for an ignored pipeline: no policy should act on it, and a missing gauge would page.
+    if entry.settings.ignore {
+        values.extend([(FAILED_ATTEMPTS, 0), (GAPS, 0)]);
+    }
+    // Without the list of changes, a run may have ended unnoticed.
+    let is_up_to_date = fleet.changes_error.is_none() && !entry.is_stale;
+    if !is_up_to_date || matches!(entry.status(), Status::Unknown | Status::Ignored) {
+        return values;
+    }
+    let Some(verdict) = entry.verdict() else { return values };
+
+    let has_problem = matches!(verdict.status, Status::Page | Status::Warning);
+    // The levels are 0 for well, 1 for a warning and 2 for an open page.
+    values.push((STATUS, if is_paging(entry) { 2 } else { u64::from(has_problem) }));
+    // A pipeline has a debt while a run that was due has not succeeded.
+    if let Some(debt) = &verdict.debt {
+        let owed_for = debt.clock(&entry.records, &fleet.memory.outages, fleet.listed_at);
+        values.push((CLOCK, owed_for.as_millis() / 1_000));
+        values.push((FAILED_ATTEMPTS, PipelineGauge::FailedAttempts.value(&entry.records)));
+    } else {
+        values.extend([(CLOCK, 0), (FAILED_ATTEMPTS, 0)]);
+    }
+    // Gaps are failed runs that a policy may rerun, which it should not do in a paused pipeline.
+    values.push((GAPS, if is_paused { 0 } else { count_gaps(&entry.records, entry.reruns_after) }));
+    values
+}
+
 /// Returns the gauges of an engine. `fleet` is `None` if the latest read has failed.
 pub(crate) fn list_gauges(
     engine: &str,
@@ -88,43 +119,19 @@ pub(crate) fn list_gauges(
         labels.extend(object.map(|(key, name)| (key, name.clone())));
         gauges.push(Gauge { metric, labels, value });
     };
-    // With the scheduler down, only `engine_up` is reported, as 0. It is omitted if the health check failed.
-    let fleet = fleet.filter(|fleet| !fleet.is_scheduler_down());
-    if fleet.is_none_or(|fleet| fleet.components.is_ok()) {
-        add(ENGINE_UP, None, fleet.is_some().into());
+    let Some(fleet) = fleet.filter(|fleet| !fleet.is_scheduler_down()) else {
+        // The engine cannot be read or its scheduler is down, so no other value is known.
+        add(ENGINE_UP, None, 0);
+        return gauges;
+    };
+    // If the health check has failed, it is unknown whether the scheduler is up.
+    if fleet.components.is_ok() {
+        add(ENGINE_UP, None, 1);
     }
-    let Some(fleet) = fleet else { return gauges };
     for entry in fleet.entries() {
-        let pipeline = Some(("pipeline", &entry.definition.labels.name));
-        add(PAUSED, pipeline, entry.definition.is_paused.into());
-        // Report zeros for an ignored pipeline: no policy should act on it, and a missing gauge would page.
-        if entry.settings.ignore {
-            add(FAILED_ATTEMPTS, pipeline, 0);
-            add(GAPS, pipeline, 0);
+        for (metric, value) in pipeline_values(fleet, entry, &is_paging) {
+            add(metric, Some(("pipeline", &entry.definition.labels.name)), value);
         }
-        // Without the list of changes, a run may have ended unnoticed.
-        let is_current = fleet.changes_error.is_none()
-            && !entry.is_stale
-            && !matches!(entry.status(), Status::Unknown | Status::Ignored);
-        if !is_current {
-            continue;
-        }
-        let Some(verdict) = entry.verdict() else { continue };
-        let status = if is_paging(entry) { 2 } else { u64::from(verdict.status <= Status::Warning) };
-        let owed_for = verdict
-            .debt
-            .as_ref()
-            .map(|debt| debt.clock(&entry.records, &fleet.memory.outages, fleet.listed_at));
-        add(STATUS, pipeline, status);
-        add(CLOCK, pipeline, owed_for.map_or(0, |owed_for| owed_for.as_millis() / 1_000));
-        add(
-            FAILED_ATTEMPTS,
-            pipeline,
-            if owed_for.is_some() { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 },
-        );
-        // Gaps call for reruns, which a paused pipeline should not get.
-        let is_paused = entry.definition.is_paused;
-        add(GAPS, pipeline, if is_paused { 0 } else { count_gaps(&entry.records, entry.reruns_after) });
     }
     let pool_gauges = [
         (POOL_USED, PoolGauge::UsedSlots),

@@ -242,7 +242,8 @@ impl EngineFault {
         };
         let unobserved = measure_unobserved(&mut self.seen_at, now);
         self.health = self.health.without_time(unobserved).after(input, now);
-        // The message keeps its first start time, and stays until the recovery has lasted.
+        // The message stays until the recovery has lasted. A newer one replaces its text, but not its start
+        // time.
         let earlier = self.message.take();
         let since = earlier.as_ref().map(|message| message.since).or(self.health.since());
         if self.health != Health::Healthy

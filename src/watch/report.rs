@@ -123,6 +123,7 @@ impl<'a> Report<'a> {
         let statuses = statuses.chain(engine_problems.iter().map(|problem| problem.status));
         let summary = Summary {
             at_ms: fleet.listed_at,
+            // The worst status sorts first.
             status: statuses.fold(Status::Well, Status::min),
             pipelines: pipelines.len(),
             page: count(Status::Page),

@@ -62,6 +62,8 @@ pub struct ListedIncident {
 }
 
 impl ListedIncident {
+    /// Flattens an incident for the status output, with the end of the longest silence that covers its
+    /// subject.
     pub(crate) fn new(engine: &impl ToString, incident: Incident, silences: &[Silence]) -> Self {
         let Message { title, since, seen, action, next, link, errors, .. } = incident.message;
         let subject = incident.subjects.into_iter().next().unwrap_or_default();
@@ -155,8 +157,10 @@ impl WatchStatus {
         remarks
     }
 
-    /// Returns what the page adds to the engines' reports, which do not show an engine that cannot be read.
+    /// Renders the banners at the top of the watcher's web page: the overall state, faults of engines, and
+    /// remarks.
     pub(crate) fn to_html(&self) -> Markup {
+        // The incidents are sorted worst first.
         let worst = self.incidents.first().map(|incident| incident.level);
         let is_well = self.is_healthy() && !self.destinations.is_empty();
         let overall = worst.unwrap_or(if is_well { Status::Well } else { Status::Unknown });

@@ -117,6 +117,8 @@ pub(super) fn read_engines(
 }
 
 impl RawEngine {
+    /// Validates an `[[engine]]` table, and returns its settings or the error message. Paths are relative to
+    /// `directory`.
     fn read(&self, directory: &Path) -> Result<EngineSettings, &'static str> {
         let engine = self.engine;
         let name =

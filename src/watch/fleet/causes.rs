@@ -56,16 +56,20 @@ impl Fleet {
                 entry.cause = Ok(None);
             }
             let read_at = entry.cause_read.map(|(_, at)| at);
-            if symptom.is_some() && read_at.is_none_or(|at| self.listed_at.since(at) >= CAUSE_LIFETIME) {
-                let newest_first = std::cmp::Reverse(entry.problem_start());
-                wanted.push((read_at, entry.status(), newest_first, id.clone()));
+            let has_problem = symptom.is_some();
+            let is_cause_fresh = read_at.is_some_and(|at| self.listed_at.since(at) < CAUSE_LIFETIME);
+            if has_problem && !is_cause_fresh {
+                // Causes that were never read (`None`) sort first, then the oldest ones. Among equals, the
+                // worst and then the most recent problem comes first.
+                let priority = (read_at, entry.status(), std::cmp::Reverse(entry.problem_start()));
+                wanted.push((priority, id.clone()));
             }
         }
-        // Causes that were never read come first, and among them the worst and most recent problems.
         wanted.sort_unstable();
         let limit = if self.reader.quota().is_some() { MAX_CAUSES_WITH_QUOTA } else { MAX_CAUSES_PER_POLL };
-        let ids = Vec::from_iter(wanted.into_iter().take(limit).map(|(.., id)| id));
-        self.read_causes(&ids, CAUSE_TIMEOUT, &|_| ()).await;
+        let ids = Vec::from_iter(wanted.into_iter().take(limit).map(|(_, id)| id));
+        let ignore_progress = |_| ();
+        self.read_causes(&ids, CAUSE_TIMEOUT, &ignore_progress).await;
     }
 
     /// Finds and stores the cause of each of these pipelines' problems. A read that times out finds none.
@@ -77,7 +81,8 @@ impl Fleet {
                 return Ok(Some(cause));
             }
             // Without a run to inspect or an overdue one, there is nothing to ask the engine about.
-            if run.is_none() && entry.verdict().is_none_or(|verdict| verdict.debt.is_none()) {
+            let has_overdue_run = entry.verdict().is_some_and(|verdict| verdict.debt.is_some());
+            if run.is_none() && !has_overdue_run {
                 return Ok(None);
             }
             let cause = self.reader.find_cause(&entry.definition, run);

@@ -118,7 +118,9 @@ impl Entry {
         }
         // A pause that ended before the oldest run no longer affects the verdict.
         let oldest_run = self.records.runs.iter().next().map(|run| run.due);
-        self.records.pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
+        if let Some(oldest_run) = oldest_run {
+            self.records.pauses.retain(|pause| pause.during.end.is_none_or(|end| end >= oldest_run));
+        }
         (self.settings, self.invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
         Self { definition, ..self }
     }
@@ -194,14 +196,14 @@ impl Entry {
         let records = self.records_with_listing(now);
         let verdict = judge(&records, &self.settings, outages, now);
         let is_well = if is_complete {
-            // The statuses after `Well` are those of pipelines that are not judged.
-            verdict.status >= Status::Well
+            matches!(verdict.status, Status::Well | Status::Manual | Status::Ignored)
         } else {
             is_certainly_well(&records, &self.settings, outages, now)
         };
         if is_well {
             self.records = records;
-            // An ignored pipeline's runs were never read, so its learned norms are not reliable either.
+            // `Screened` marks a verdict whose learned norms, such as the usual period, are unreliable
+            // because runs are missing. That includes an ignored pipeline, whose runs are never read.
             self.knowledge = if is_complete && !self.settings.ignore {
                 Knowledge::Read(verdict)
             } else {
@@ -219,6 +221,7 @@ impl Entry {
         }
         let earlier = match &self.knowledge {
             Knowledge::Read(earlier) => earlier,
+            // Only its newest runs were read, which can prove only that it is still well.
             Knowledge::Screened(_) => return self.accept_if_well(Coverage::NewestRuns, outages, now),
             Knowledge::Unread | Knowledge::Unreadable { .. } => return false,
         };
@@ -226,6 +229,7 @@ impl Entry {
         let verdict = judge(&records, &self.settings, outages, now);
         // Bulk reads can miss runs, so only the full history may make a verdict worse or add a problem.
         let is_known = |reason| earlier.problems.iter().any(|problem| problem.reason == reason);
+        // A worse status sorts first.
         let has_worsened = verdict.status < earlier.status;
         if has_worsened || verdict.problems.iter().any(|problem| !is_known(problem.reason)) {
             return false;
@@ -263,23 +267,38 @@ impl Entry {
     }
 
     /// Adds the remembered runs that the engine has since deleted because of their age. `omits_owed_runs`
-    /// means that the history was cut short before the oldest owed run.
+    /// means that the history was cut short before the first run after the last success.
     fn add_deleted_runs(&mut self, omits_owed_runs: bool) {
+        self.add_deleted_failure(omits_owed_runs);
+        self.add_deleted_successes();
+    }
+
+    /// Adds the remembered failure if no success has followed it, and it is missing only because it has
+    /// expired or `is_history_cut_short`. A failed run that a person has deleted no longer counts.
+    fn add_deleted_failure(&mut self, is_history_cut_short: bool) {
+        let Some((failure, retention_then)) = &self.remembered_failure else { return };
         let runs = &mut self.records.runs;
-        if let Some((failure, retention)) = &self.remembered_failure {
-            // Otherwise a person deleted the failed run, and it no longer counts.
-            let has_expired = match retention {
-                Retention::Sufficient => false,
-                Retention::Days => runs.iter().all(|run| run.due > failure.due),
-                // The engine's count of successes is unchanged, so no deleted success has settled the
-                // failure.
-                Retention::Brief { .. } => *retention == self.definition.retention,
-            };
-            let is_owed = runs.automatic_successes().all(|run| run.due < failure.due);
-            if is_owed && (has_expired || omits_owed_runs) && runs.iter().all(|run| run.id != failure.id) {
-                runs.insert(failure.clone());
-            }
+        let has_later_success = runs.automatic_successes().any(|run| run.due >= failure.due);
+        let is_still_listed = runs.iter().any(|run| run.id == failure.id);
+        if has_later_success || is_still_listed {
+            return;
         }
+        let has_expired = match retention_then {
+            // The engine deletes no failure that still matters.
+            Retention::Sufficient => false,
+            // The engine deletes the oldest runs first, so all remaining ones must be newer.
+            Retention::Days => runs.iter().all(|run| run.due > failure.due),
+            // The engine deletes any run, but counts successes. An equal count shows that none has followed.
+            Retention::Brief { .. } => *retention_then == self.definition.retention,
+        };
+        if has_expired || is_history_cut_short {
+            runs.insert(failure.clone());
+        }
+    }
+
+    /// Adds each remembered success that the engine has since deleted because of its age.
+    fn add_deleted_successes(&mut self) {
+        let runs = &mut self.records.runs;
         let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
         let deletes_any_run = matches!(self.definition.retention, Retention::Brief { .. });
         for success in &self.remembered_successes {
@@ -321,14 +340,14 @@ impl Entry {
 
     /// Returns whether the pipeline's only problem may be that the scheduler has not yet created a due run.
     pub(super) fn may_await_scheduler(&self) -> bool {
-        // A debt without an oldest run means that this run was due, and never created.
+        // The debt describes the runs since the last success. Its oldest one has no ID if it was never
+        // created.
         let debt = self.verdict().and_then(|verdict| verdict.debt.as_ref());
-        let has_explanation = self.definition.load_error.is_some()
+        let has_uncreated_run = debt.is_some_and(|debt| debt.oldest_run.is_none());
+        let has_problem = matches!(self.status(), Status::Page | Status::Warning);
+        let has_other_explanation = self.definition.load_error.is_some()
             || self.definition.blocking_run(&self.records.runs).is_some();
-        self.status() <= Status::Warning
-            && self.definition.next_run().is_some()
-            && debt.is_some_and(|debt| debt.oldest_run.is_none())
-            && !has_explanation
+        has_problem && self.definition.next_run().is_some() && has_uncreated_run && !has_other_explanation
     }
 
     /// Returns the run that the worst problem with a run is about.
@@ -359,17 +378,17 @@ impl Entry {
     }
 }
 
-/// Moves a resume back from the poll that noticed it to the first run that the engine started after it. Otherwise the
-/// resume would count as the repair of that run.
+/// Moves the end of a pause back from the poll that noticed the resume to the first run that the engine
+/// started after it. Otherwise the resume would come after that run, and excuse its failure. `seen_paused` is
+/// the last poll at which the pipeline was still paused.
 fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
-    let started = records.runs.iter().filter(|run| {
+    let started_by_engine = records.runs.iter().filter(|run| {
         matches!(run.trigger, Trigger::Schedule | Trigger::Event) && run.state != RunState::Missed
     });
-    let first_start = started.map(|run| run.queued.max(run.due)).filter(|queued| *queued > seen_paused).min();
+    let start_times = started_by_engine.map(|run| run.queued.max(run.due));
+    let Some(first_start) = start_times.filter(|start| *start > seen_paused).min() else { return };
     for pause in records.pauses.iter_mut().filter(|pause| pause.during.start <= seen_paused) {
-        if let Some(end) = &mut pause.during.end
-            && let Some(first_start) = first_start
-        {
+        if let Some(end) = &mut pause.during.end {
             *end = first_start.min(*end);
         }
     }

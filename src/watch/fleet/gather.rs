@@ -21,8 +21,8 @@ pub(super) async fn gather<T>(
 ) -> Vec<Result<T, ReadError>> {
     let unanswered_in_a_row: RefCell<Vec<ReadError>> = RefCell::default();
     let attempt = async |(index, read)| {
-        // The engine has stopped answering, so fail with the same error instead of waiting for another
-        // timeout.
+        // Once the list of unanswered reads has reached its limit, the engine counts as down. Fail with the
+        // same error instead of waiting for another timeout.
         if let Some(error) = unanswered_in_a_row.borrow().get(MAX_UNANSWERED_READS - 1) {
             return (index, Err(error.clone()));
         }

@@ -165,7 +165,9 @@ impl Fleet {
     }
 }
 
-/// Saves the runs that must outlast their deletion: the newest successes, and the oldest failure that is owed.
+/// Saves the runs that are still needed after the engine deletes them: the newest successes, and the first
+/// failure since the last automatic success. `repaired_at` is the time of a resume or manual success that has
+/// put off the page.
 fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     let runs = &entry.records.runs;
     let newest_success = runs.iter().rfind(|run| run.succeeded_at().is_some());
@@ -175,8 +177,9 @@ fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     let automatic_successes = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
     entry.remembered_successes = automatic_successes.chain(manual_success).cloned().collect();
 
-    let owed_newest_first = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-    let oldest_failure =
-        owed_newest_first.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
+    let since_last_success = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+    // A placeholder run, which the engine cannot show, is not remembered.
+    let is_real_failure = |run: &&Run| run.failed_at().is_some() && Definition::can_show(&run.id);
+    let oldest_failure = since_last_success.filter(is_real_failure).last();
     entry.remembered_failure = oldest_failure.map(|run| (run.clone(), entry.definition.retention));
 }

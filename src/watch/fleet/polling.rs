@@ -43,9 +43,12 @@ impl Fleet {
         }
         let mut ids = self.choose_reads(previous, refresh_interval);
         if let Some(quota) = self.reader.quota() {
-            ids = self.read_within_quota(ids, (quota.get() / QUOTA_PER_READ).into()).await;
+            let max_reads = quota.get() / QUOTA_PER_READ;
+            ids = self.read_within_quota(ids, max_reads.into()).await;
         }
-        self.read_histories(ids, None, &|_| ()).await;
+        let replay_since = None;
+        let ignore_progress = |_| ();
+        self.read_histories(ids, replay_since, &ignore_progress).await;
         Ok(())
     }
 
@@ -93,15 +96,17 @@ impl Fleet {
                 to_read.push(id.clone());
             }
         }
-        // Spread the reads over nine tenths of the interval, so that they do not all come due together.
+        // Refresh each pipeline once in nine tenths of the interval, so that none comes due. Each poll takes
+        // a part in proportion to the time since the previous one.
         let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
-        let refreshes_per_poll = (refresh_candidates.len() as u64)
-            .saturating_mul(now.since(previous_poll).as_millis())
-            .div_ceil(cycle_ms);
+        let elapsed_ms = now.since(previous_poll).as_millis();
+        let refreshes_now = (refresh_candidates.len() as u64).saturating_mul(elapsed_ms).div_ceil(cycle_ms);
         // Those that were read longest ago come first.
         refresh_candidates.sort_unstable();
-        for (position, (read_at, id)) in (0..).zip(refresh_candidates).take(MAX_ROUTINE_READS) {
-            if position < refreshes_per_poll || now.since(read_at) >= refresh_interval {
+        refresh_candidates.truncate(MAX_ROUTINE_READS);
+        for (position, (read_at, id)) in (0..).zip(refresh_candidates) {
+            let is_overdue = now.since(read_at) >= refresh_interval;
+            if position < refreshes_now || is_overdue {
                 to_read.push(id.clone());
             }
         }
@@ -112,12 +117,12 @@ impl Fleet {
 /// Replaces the entry's record of a run with its new state. An ignored pipeline keeps no runs.
 fn apply_change(entry: &mut Entry, run: Run) {
     let runs = &mut entry.records.runs;
-    // A screened entry must hold its newest ended runs without a gap, so an older run is dropped once it
-    // ends.
-    let oldest_ended = runs.iter().find(|known| known.ended_at().is_some()).map(|known| known.due);
+    // A screened entry has only its newest ended runs, which must have no gap. An open run that is older than
+    // those is therefore dropped when it ends.
+    let oldest_ended_due = runs.iter().find(|known| known.ended_at().is_some()).map(|known| known.due);
     let is_too_old = matches!(entry.knowledge, Knowledge::Screened(_))
         && run.ended_at().is_some()
-        && Some(run.due) < oldest_ended;
+        && oldest_ended_due.is_some_and(|oldest| run.due < oldest);
     runs.retain(|known| known.id != run.id);
     if !is_too_old && !entry.settings.ignore {
         runs.insert(run);

@@ -6,13 +6,15 @@ use super::{Fleet, gather::gather};
 use quorate_engines::reader::{History, NewestRuns};
 use quorate_pipelines::{RunState, Runs, SUCCESSES_NEEDED};
 use quorate_runtime::clock::wall_clock;
+use quorate_types::UnixMillis;
 
 /// The number of pipelines in one request. A page of 200 has 40 runs of each.
 const GROUP_SIZE: usize = 5;
 
 impl Fleet {
-    /// Reduces `ids` to at most `limit` pipelines whose histories must be read one by one. If there are more,
-    /// it first reads them in groups, in at most `limit` requests. Any that remain wait for later polls.
+    /// Returns at most `limit` of the pipelines in `ids`, whose histories the caller must read one by one. If
+    /// there are more, it first judges as many as it can from at most `limit` group requests. The rest wait
+    /// for later polls.
     pub(super) async fn read_within_quota(&mut self, mut ids: Vec<String>, limit: usize) -> Vec<String> {
         // Pipelines that may page come first, so that they never wait behind many warnings.
         ids.sort_by_cached_key(|id| self.entries[id].rank_for_reading(&self.memory.outages, self.listed_at));
@@ -31,21 +33,8 @@ impl Fleet {
             // A failed request counts as an incomplete response without runs.
             let NewestRuns { mut runs, is_complete } = response.unwrap_or_default();
             for id in group {
-                let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
                 let newest = Runs::from(runs.remove(*id).unwrap_or_default());
-                let mut open = entry.records.runs.iter().filter(|run| run.state == RunState::Open);
-                let has_all_open_runs =
-                    self.knows_open_runs && open.all(|open| newest.iter().any(|run| run.id == open.id));
-                let has_needed_runs = is_complete
-                    || (has_all_open_runs && newest.automatic_successes().count() >= SUCCESSES_NEEDED);
-                let history = History { runs: newest, planned: entry.planned, ..History::default() };
-                let judged = entry.clone().with_history(history, None, &self.memory.outages, now);
-                // Only a pipeline's own history shows whether an overdue run was skipped on purpose.
-                let is_overdue =
-                    !judged.definition.is_paused && judged.records.next_due.is_some_and(|due| due <= now);
-                if has_needed_runs && !is_overdue {
-                    *entry = judged;
-                } else {
+                if !self.judge_by_newest_runs(id, newest, is_complete, now) {
                     read_singly.push((*id).to_owned());
                 }
             }
@@ -54,5 +43,31 @@ impl Fleet {
         read_singly.sort_by_key(|id| ids.iter().position(|ranked| ranked == id));
         read_singly.truncate(limit);
         read_singly
+    }
+
+    /// Judges a pipeline by its `newest` runs from a group's response, which `is_complete` if it omits no
+    /// run. Returns `false`, and changes nothing, if the pipeline's own history must be read instead.
+    fn judge_by_newest_runs(&mut self, id: &str, newest: Runs, is_complete: bool, now: UnixMillis) -> bool {
+        let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
+        let has_all_open_runs = self.knows_open_runs
+            && entry
+                .records
+                .runs
+                .iter()
+                .filter(|run| run.state == RunState::Open)
+                .all(|open| newest.iter().any(|run| run.id == open.id));
+        let has_enough_successes = newest.automatic_successes().count() >= SUCCESSES_NEEDED;
+        let has_needed_runs = is_complete || (has_all_open_runs && has_enough_successes);
+
+        let history = History { runs: newest, planned: entry.planned, ..History::default() };
+        let judged = entry.clone().with_history(history, None, &self.memory.outages, now);
+        // Only a pipeline's own history shows whether an overdue run was skipped on purpose.
+        let is_overdue =
+            !judged.definition.is_paused && judged.records.next_due.is_some_and(|due| due <= now);
+        if !has_needed_runs || is_overdue {
+            return false;
+        }
+        *entry = judged;
+        true
     }
 }

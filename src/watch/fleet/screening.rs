@@ -23,12 +23,14 @@ impl Fleet {
         });
         let mut undecided = Vec::from_iter(unread.into_iter().map(|entry| entry.definition.id.clone()));
         let total = undecided.len();
+        // Each round retries the undecided pipelines in smaller groups.
         for size in GROUP_SIZES {
             let ids = Vec::from_iter(undecided.iter().map(String::as_str));
             let now = wall_clock();
             let reads = ids.chunks(size).map(|group| self.reader.read_newest_runs(group, now));
             let on_done = |groups: usize| {
-                let done = (total - ids.len() + groups * size).min(total);
+                let decided_earlier = total - ids.len();
+                let done = (decided_earlier + groups * size).min(total);
                 progress(Progress { stage: Stage::NewestRuns, done, total });
             };
             let pages = gather(reads, on_done).await;
@@ -39,6 +41,7 @@ impl Fleet {
                 for id in group {
                     let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
                     let newest = runs.remove(*id).unwrap_or_default();
+                    // With this many runs, a smaller group would not change the result.
                     let is_decisive = is_complete || newest.len() >= DECISIVE_RUNS;
                     // Runs from an earlier round are as new as these, so together they still have no gap.
                     newest.into_iter().for_each(|run| entry.records.runs.insert(run));

@@ -54,7 +54,8 @@ enum Announcement {
 }
 
 impl Tracked {
-    /// Updates the incident from the newest observation. Returns why the page has ended, if it has.
+    /// Updates the incident from the newest observation. Returns why the page has ended, if it has. At the
+    /// watcher's first start, problems are announced together in one summary instead of one by one.
     pub(super) fn observe(
         &mut self,
         observation: Observation<'_>,
@@ -74,12 +75,16 @@ impl Tracked {
                 self.awaits_first_verdict |= is_first_start;
                 return None;
             }
+            // The subject is no pipeline with a verdict, but something that only warns, such as a broken
+            // file.
             Finding::Warning => {
-                // The time is part of the warning's key. With a fixed one, the chat posts it at most once a
-                // day.
-                let with_fixed_key = Announcement::Warning { at: UnixMillis::ZERO };
-                let if_new = if is_first_start { Announcement::InSummary } else { with_fixed_key };
-                let announcement = self.open.as_ref().map_or(if_new, |open| open.announcement);
+                let announcement = match &self.open {
+                    Some(open) => open.announcement,
+                    None if is_first_start => Announcement::InSummary,
+                    // The time is part of the warning's key. With a fixed one, the chat posts it at most once
+                    // a day.
+                    None => Announcement::Warning { at: UnixMillis::ZERO },
+                };
                 self.set_open(Urgency::Warning, announcement, observation);
                 return None;
             }
@@ -96,9 +101,15 @@ impl Tracked {
         now: UnixMillis,
     ) -> Option<Ending> {
         let had_page = self.has_page();
-        let paged_as_unreadable = std::mem::take(&mut self.reads).is_paging();
-        let was_paused = std::mem::replace(&mut self.was_paused, verdict.is_paused);
-        let is_first_verdict = std::mem::take(&mut self.awaits_first_verdict) || is_first_start;
+        let paged_as_unreadable = self.reads.is_paging();
+        let was_paused = self.was_paused;
+        let is_first_verdict = self.awaits_first_verdict || is_first_start;
+        // A verdict shows that the pipeline can be read.
+        self.reads = Health::default();
+        self.was_paused = verdict.is_paused;
+        self.awaits_first_verdict = false;
+
+        // The notice is the new page or warning that is due, or the end of a page.
         let notice = self.alerts.update(verdict, now);
         let announcement = match (notice, &self.open) {
             // What was already broken when the watcher first looked gets no page of its own.
@@ -110,14 +121,14 @@ impl Tracked {
             (None, Some(open)) if self.alerts.is_paging() || !paged_as_unreadable => open.announcement,
             (Some(Notice::PageEnded) | None, _) => Announcement::None,
         };
-        if !self.alerts.is_paging() && verdict.status != Status::Warning {
-            self.open = None;
-        } else if !self.alerts.is_paging() {
-            self.set_open(Urgency::Warning, announcement, observation);
-        } else if verdict.status == Status::Page {
-            self.set_open(Urgency::Page, announcement, observation);
+        match (self.alerts.is_paging(), verdict.status) {
+            (true, Status::Page) => self.set_open(Urgency::Page, announcement, observation),
+            // A person has cleared the failed run. The page stays as it is until a run succeeds.
+            (true, _) => {}
+            (false, Status::Warning) => self.set_open(Urgency::Warning, announcement, observation),
+            (false, _) => self.open = None,
         }
-        // Otherwise a person has cleared the failed run. The page stays as it is until a run succeeds.
+
         if !had_page || self.has_page() {
             return None;
         }
@@ -164,7 +175,9 @@ impl Tracked {
         Some(incident)
     }
 
-    /// Returns the incident as it is sent, if it is. `first_start` is the key of the first start's summary.
+    /// Returns the open incident in the form that goes to the pager, or `None` if there is none or it is not
+    /// announced. `first_start` is the key of the summary that lists what was already broken at the watcher's
+    /// first start.
     pub(super) fn to_deliver(&self, key: &str, first_start: &str) -> Option<Incident> {
         let mut incident = self.to_incident(key)?;
         match self.open.as_ref()?.announcement {

@@ -40,11 +40,18 @@ impl PipelineExplanation {
     /// Explains one pipeline. `is_paging` is whether the watcher has an open page for it.
     pub(crate) fn new(engine: &str, fleet: &Fleet, entry: &Entry, is_paging: bool) -> Self {
         let report = PipelineReport::new(fleet, entry);
+        let status = if is_paging {
+            Status::Page
+        } else if report.status == Status::Page {
+            // The verdict calls for a page, but none is open.
+            Status::Warning
+        } else {
+            report.status
+        };
         let mut explanation = Self {
             engine: engine.to_owned(),
             name: entry.definition.labels.name.clone(),
-            // The worst status sorts first, so `max` reduces a verdict of `Page` without an open page.
-            status: if is_paging { Status::Page } else { report.status.max(Status::Warning) },
+            status,
             is_paused: report.is_paused,
             read_at_ms: fleet.listed_at,
             url: report.url.clone(),
@@ -87,9 +94,31 @@ impl PipelineExplanation {
         self.details.push((label.to_owned(), text.to_owned()));
     }
 
+    /// Sets the times at which the pipeline will warn and page unless a run succeeds. `limit` is how long
+    /// after its due time a run pages.
+    fn forecast(&mut self, fleet: &Fleet, entry: &Entry, verdict: &Verdict, limit: Millis) {
+        let now = fleet.listed_at;
+        let allowance = verdict.norms.allowance;
+        self.pages_at_ms = verdict.pages_at;
+        if let Some(debt) = &verdict.debt {
+            // A run is already due and has not succeeded, so the times count from that run.
+            let owed_for = debt.clock(&entry.records, &fleet.memory.outages, now);
+            if owed_for < allowance {
+                self.warns_at_ms = Some(now.plus(allowance).minus(owed_for));
+            }
+        } else if let Some(next_due) = entry.records.next_due
+            && next_due > now
+        {
+            self.warns_at_ms = Some(next_due.plus(allowance));
+            let next_run_pages_at = next_due.plus(limit);
+            self.pages_at_ms =
+                Some(verdict.pages_at.map_or(next_run_pages_at, |at| at.min(next_run_pages_at)));
+        }
+    }
+
     /// Adds what is normal for the pipeline, when it will warn and page, and which settings change that.
     fn add_outlook(&mut self, fleet: &Fleet, entry: &Entry, verdict: &Verdict) {
-        let now = fleet.listed_at;
+        // A run warns if it has not succeeded within the allowance, and pages after the limit.
         let allowance = verdict.norms.allowance;
         let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
         self.allowance_ms = Some(allowance);
@@ -104,19 +133,12 @@ impl PipelineExplanation {
             self.add("schedule", schedule);
         }
         self.add("allowance", &format!("{} for a run to succeed", format_elapsed(allowance)));
-        // The limits count from the run that the pipeline already owes, or else from the next scheduled run.
-        let owed_for =
-            verdict.debt.as_ref().map(|debt| debt.clock(&entry.records, &fleet.memory.outages, now));
-        let next_due = entry.records.next_due.filter(|due| owed_for.is_none() && *due > now);
         // Time does not count during a pause or an outage, so nothing can be forecast.
         let is_stopped = verdict.is_paused || fleet.is_scheduler_down();
         if !is_stopped {
-            let late_at = owed_for
-                .filter(|elapsed| *elapsed < allowance)
-                .map(|elapsed| now.plus(allowance).minus(elapsed));
-            self.warns_at_ms = late_at.or(next_due.map(|due| due.plus(allowance)));
-            self.pages_at_ms = verdict.pages_at.into_iter().chain(next_due.map(|due| due.plus(limit))).min();
+            self.forecast(fleet, entry, verdict, limit);
         }
+
         let has_warned =
             verdict.problems.iter().any(|problem| matches!(problem.reason, Reason::Failed | Reason::Late));
         let warns = match self.warns_at_ms {

@@ -34,7 +34,9 @@ pub(crate) struct EngineMessages<'a> {
 }
 
 impl EngineMessages<'_> {
-    /// Returns every pipeline, and everything else that deserves a warning.
+    /// Returns what the incident tracker needs from one read: the state of every pipeline, and a warning for
+    /// each broken file, dead run, failing sensor, invalid tag, vanished pipeline and unneeded component that
+    /// is down.
     pub(crate) fn observations<'a>(&self, fleet: &'a Fleet) -> Vec<Observation<'a>> {
         let mut observations = Vec::from_iter(fleet.entries().map(|entry| Observation {
             key: self.name.pipeline_key(&entry.definition.id),
@@ -82,7 +84,8 @@ impl EngineMessages<'_> {
                 );
             }
         }
-        // A component that is down only warns while nothing needs it. A needed one is an engine fault.
+        // `is_needed` is false only for a component that is down while nothing needs it. A needed one that is
+        // down is reported as a fault of the engine instead.
         for component in
             fleet.components.iter().flatten().filter(|component| component.is_needed == Some(false))
         {
@@ -178,7 +181,7 @@ impl EngineMessages<'_> {
 
     /// Writes the message about a pipeline's problem. It is empty if the pipeline is well or is not judged.
     fn about_pipeline(&self, entry: &Entry, fleet: &Fleet) -> Message {
-        if entry.status() >= Status::Well {
+        if matches!(entry.status(), Status::Well | Status::Manual | Status::Ignored) {
             return Message::default();
         }
         let name = &entry.definition.labels.name;
@@ -210,11 +213,7 @@ impl EngineMessages<'_> {
         } else {
             entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned())
         };
-        // The name goes into a command that people copy, so it must be safe in a shell and not look like a
-        // flag.
-        let is_plain =
-            name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
-        let name = if is_plain && !name.starts_with('-') { name } else { "NAME" };
+        let name = name_for_command(name);
         let command =
             fleet.command(entry, run).map(|command| format!(" `{command}` shows it.")).unwrap_or_default();
         message.next = format!(
@@ -331,6 +330,8 @@ impl EngineMessages<'_> {
         fleet: &Fleet,
         pools_error: Option<&String>,
     ) -> Option<Message> {
+        // The health check worked, but a second query, for whether a stopped Airflow triggerer is needed, did
+        // not.
         let triggerer_error = (fleet.components.is_ok() && !fleet.knows_components())
             .then_some("the query for deferred tasks failed");
         let queries = [
@@ -375,12 +376,21 @@ impl EngineMessages<'_> {
     }
 }
 
+/// Returns `name` for a command that people copy, or a placeholder if it is unsafe in a shell or looks like a
+/// flag.
+fn name_for_command(name: &str) -> &str {
+    let is_plain =
+        name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
+    if is_plain && !name.starts_with('-') { name } else { "NAME" }
+}
+
 /// Returns the words for a pipeline's worst problem, which follow its name in a title.
 fn state_of(entry: &Entry) -> &'static str {
     let Some(verdict) = entry.verdict() else { return "cannot be checked" };
     let Some(problem) = verdict.problems.first() else { return "cannot be checked" };
     match problem.reason {
         Reason::Overdue | Reason::PastDeadline | Reason::Failed | Reason::Late => match &verdict.debt {
+            // The debt describes the runs that were due since the last success.
             Some(debt) if debt.failed > 0 => "is failing",
             Some(debt) if debt.oldest_run.is_some() => "has a run that has not ended",
             Some(_) | None => "has not started its run",

@@ -92,6 +92,8 @@ fn describe_outlook(verdict: &Verdict) -> String {
         .unwrap_or_default()
 }
 
+/// Describes the cause of a pipeline's problem, or why it could not be read. Returns `None` if none was
+/// found.
 pub(super) fn describe_cause(entry: &Entry) -> Option<String> {
     let cause = match &entry.cause {
         Ok(cause) => cause.as_ref()?,

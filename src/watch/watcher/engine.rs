@@ -62,7 +62,8 @@ impl EngineReader {
         Arc::new(self.current.clone())
     }
 
-    /// Reads the engine once. Returns why the pages that have ended did so.
+    /// Reads the engine once, and updates its incidents. Returns the pages that have ended, each with the
+    /// reason.
     pub(super) async fn read(&mut self, replica: Option<&ReplicaAddress>) -> Endings {
         let started = wall_clock();
         match tokio::time::timeout(READ_TIMEOUT, self.read_pipelines()).await {
@@ -73,7 +74,7 @@ impl EngineReader {
                 endings
             }
             Ok(Err(error)) => self.record_failure(Some(&error), started),
-            Err(_) => self.record_failure(None, started),
+            Err(_timed_out) => self.record_failure(None, started),
         }
     }
 
@@ -189,13 +190,16 @@ impl EngineReader {
         if is_state_known {
             endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
         }
-        // The first start's summary waits for one more read, so that a brief error keeps no pipeline out of
-        // it.
+
+        // At the first start, one summary lists every broken pipeline. If some could not be read, it waits
+        // for one more read, so that a brief error does not keep them out of it.
         let has_unreadable = fleet.entries().any(|entry| entry.unreadable_since().is_some());
-        let awaits_retry = incidents.is_first_start() && has_unreadable && !self.has_awaited_retry;
-        self.has_awaited_retry |= awaits_retry;
+        if incidents.is_first_start() && has_unreadable && !self.has_awaited_retry {
+            self.has_awaited_retry = true;
+            return endings;
+        }
         // An empty list more likely means a lost permission or a failed deploy than that every pipeline was removed.
-        if !awaits_retry && !fleet.entries.is_empty() {
+        if !fleet.entries.is_empty() {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
             endings.extend(incidents.observe_subjects(messages.observations(fleet), is_unknown, now));
         }

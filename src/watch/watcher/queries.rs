@@ -59,7 +59,8 @@ impl RunningQuery {
 
     /// Returns the gauge's values at `at`. For a while after an outage of the server, it returns none.
     pub(crate) async fn evaluate(&mut self, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
-        // A result that arrives after the window has ended would be of no use.
+        // The query starts a short delay into its window, and its result is useless once that window has
+        // ended.
         let timeout = Duration::from_millis(self.interval.as_millis() - delay(self.interval).as_millis());
         let limits = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         let parameters = self.query.parameters(&(at..=at), self.interval);
@@ -130,8 +131,9 @@ pub(super) async fn keep_posting(
             (None, Some(_)) => tracing::info!(target: LOG_TARGET, "every query works again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        failing_since = (!errors.is_empty()).then(|| failing_since.unwrap_or(at));
+        failing_since = if errors.is_empty() { None } else { failing_since.or(Some(at)) };
         shared.set_query_incident(failing_since.map(|since| to_incident(errors, since, client.url())));
+        // The next window's queries are due a short delay after it starts. Wake up just after that.
         let next = at.plus(interval).plus(delay(interval)).plus(Millis::new(1));
         // Sleep for at most one interval, in case the clock was set back.
         tokio::time::sleep(Duration::from_millis(next.since(wall_clock()).min(interval).as_millis())).await;

@@ -14,7 +14,7 @@ use super::{
     state::WatchState,
 };
 use crate::{
-    Fleet, PipelineExplanation, Report,
+    Entry, Fleet, PipelineExplanation, Report,
     history::{History, IncidentChange, IncidentEvent, list_changes},
     incidents::{Endings, FaultKind},
     status::{EngineStatus, ListedIncident, WatchStatus},
@@ -233,10 +233,12 @@ impl SharedState {
         let mut explanations = Vec::new();
         for engine in self.engines() {
             let Some(fleet) = &engine.fleet else { continue };
-            let own_name = name.strip_prefix(&format!("{}/", engine.name)).unwrap_or(name);
-            for entry in
-                fleet.entries().filter(|entry| [name, own_name].contains(&&*entry.definition.labels.name))
-            {
+            let without_engine = name.strip_prefix(&format!("{}/", engine.name)).unwrap_or(name);
+            let has_name = |entry: &&Entry| {
+                let own_name = &entry.definition.labels.name;
+                own_name == name || own_name == without_engine
+            };
+            for entry in fleet.entries().filter(has_name) {
                 let key = engine.name.pipeline_key(&entry.definition.id);
                 let is_paging = engine.is_paging(entry);
                 let mut explanation =
@@ -255,12 +257,14 @@ impl SharedState {
     }
 }
 
-/// Collects the engines' incidents for the pager, and decides whether the heartbeat may be called.
+/// Collects the engines' incidents for the pager, and decides whether the watcher is working, which lets the
+/// pager send its heartbeat. `is_restored` means that the stored state comes from a backup.
 fn assess(engines: &[Arc<Snapshot>], uptime: Millis, is_restored: bool) -> Assessment {
     let mut incidents = Vec::new();
     for engine in engines {
         // A page from a backup may have ended since, so it is not sent until the engine has been read.
-        let is_confirmed = !is_restored || !matches!(engine.latest, LatestRead::None);
+        let has_been_read = !matches!(engine.latest, LatestRead::None);
+        let is_confirmed = has_been_read || !is_restored;
         let open = engine.memory.incidents.to_deliver(&engine.name);
         incidents.extend(open.into_iter().map(|incident| Incident { is_confirmed, ..incident }));
     }
