@@ -77,7 +77,7 @@ impl Dispatcher {
         let mut silenced = BTreeSet::new();
         // Both maps hold incidents by destination name, and then by incident key.
         let mut pages = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
-        let mut warnings = pages.clone();
+        let mut warnings = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
         for incident in incidents {
             // A test page must arrive whatever is silenced.
             if incident.audience != Audience::Test
@@ -95,9 +95,10 @@ impl Dispatcher {
         let mut has_changed = false;
         for Destination { name, channel, .. } in &self.routing.destinations {
             let Some(outbox) = self.state.outboxes.get_mut(name) else { continue };
-            has_changed |=
-                outbox.update(*channel, &pages.remove(name.as_str()).unwrap_or_default(), ending, now);
-            outbox.update_warnings(&warnings.remove(name.as_str()).unwrap_or_default(), now);
+            let open_pages = pages.remove(name.as_str()).unwrap_or_default();
+            let open_warnings = warnings.remove(name.as_str()).unwrap_or_default();
+            has_changed |= outbox.update(*channel, &open_pages, ending, now);
+            outbox.update_warnings(&open_warnings, now);
         }
         has_changed
     }

@@ -41,6 +41,7 @@ impl Health {
     /// and keeps paging until it has been good for long enough, or is gone.
     #[must_use]
     pub fn after(self, input: Input, now: UnixMillis) -> Self {
+        // `since` is when the subject became unwell, and `good_since` when its current run of good inputs began.
         let (since, good_since) = match self {
             Self::Healthy => (None, None),
             // A clock that was set back must not delay a page or its end.
@@ -48,17 +49,19 @@ impl Health {
                 (Some(since.min(now)), good_since.map(|time| time.min(now)))
             }
         };
+        // `page_after` is how long the subject must be unwell to page, or `None` if this input starts no page.
         let (since, good_since, page_after) = match input {
             Input::Gone => return Self::Healthy,
-            Input::Good { lasts } => {
+            Input::Good { lasts: recovery_period } => {
                 // `since` is `None` if the subject was healthy already.
                 let Some(since) = since else { return Self::Healthy };
                 let good_since = good_since.unwrap_or(now);
-                if now.since(good_since) >= lasts {
+                if now.since(good_since) >= recovery_period {
                     return Self::Healthy;
                 }
                 (since, Some(good_since), None)
             }
+            // The problem may have existed for `age` before it was first observed.
             Input::Bad { age, page_after } => (since.unwrap_or(now.minus(age)), None, page_after),
             // Missing data makes a healthy subject unwell only if the caller wants a page for that.
             Input::Unknown { page_after: None } if since.is_none() => return Self::Healthy,

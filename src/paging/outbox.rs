@@ -96,7 +96,8 @@ impl Outbox {
         has_changed
     }
 
-    /// Takes the open warnings. Those of a first start are listed in its page, if that has not been sent yet.
+    /// Queues the open warnings for the chat. Problems that already existed when quorate first started share one
+    /// page. A warning of that kind is listed in that page instead, if the page has not been sent yet.
     pub(crate) fn update_warnings(&mut self, open: &BTreeMap<&str, &Incident>, now: UnixMillis) {
         for warning in open.values() {
             if let Audience::FirstStart(key) = &warning.audience
@@ -110,8 +111,8 @@ impl Outbox {
         self.chat.update(open, now);
     }
 
-    /// Gives a new incident its own page, or adds it to a shared one: the first start's page, or a summary
-    /// once the limit on new pages is reached.
+    /// Gives a new incident its own page, or adds it to a shared one. Incidents that already existed when quorate
+    /// first started share one page. Once the limit on new pages is reached, the others share a summary.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
         // If the incident has returned, an open summary must stop listing it as ended.
         for page in self.pages.values_mut().filter(|page| page.ended.is_none()) {
@@ -133,7 +134,9 @@ impl Outbox {
                 }
             }
         }
-        if incident.audience == Audience::Test || self.arrivals.len() + undelivered < MAX_NEW_PAGES {
+        let recently_delivered = self.arrivals.len();
+        let is_within_limit = recently_delivered + undelivered < MAX_NEW_PAGES;
+        if incident.audience == Audience::Test || is_within_limit {
             let page = Page::for_incident(key, incident, self.pages.get(key), now);
             self.pages.insert(key.clone(), page);
         } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {
@@ -176,6 +179,7 @@ impl Outbox {
             Outcome::Delivered => self.failure = None,
             Outcome::Failed(error) | Outcome::Rejected(error) => {
                 let since = self.failure.as_ref().map_or(now, |failure| failure.since);
+                // A lasting failure causes a page to the other destinations.
                 let was_lasting = self.failure.as_ref().is_some_and(|failure| failure.is_lasting);
                 let is_lasting =
                     now.since(since) >= FAILURE_DELAY || self.has_rejected_page(now) || was_lasting;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no error and no `Debug` output has the address, which is often the only secret.
 
-use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use percent_encoding::percent_decode_str;
 use std::{fmt, time::Duration};
@@ -90,9 +90,11 @@ impl Address {
         } else if let Some(reason) = self.quotable_reason(&response.body, secret) {
             error += &format!(": {}", escape_line(reason));
         }
-        match response.status.as_u16() {
+        match response.status {
             // These statuses blame the body, so sending the same request again would not help.
-            400 | 413 | 422 => Outcome::Rejected(error),
+            StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
+                Outcome::Rejected(error)
+            }
             _ => Outcome::Failed(error),
         }
     }

@@ -195,6 +195,7 @@ impl Pager {
         }
         let now = steady_clock();
         let until = now.plus(duration);
+        // Changes are numbered, and the delivery task publishes the number of the last one that it has stored.
         let change_number = {
             let mut shared = lock(&self.shared);
             // A silence with the same name is replaced, so it does not count towards the limit.

@@ -150,7 +150,11 @@ impl PagerSettings {
 impl PagerText<'_> {
     /// Checks everything but the files that the settings name.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let mut names = BTreeSet::from_iter(self.webhook_url_file.map(|_| WEBHOOK));
+        let mut names = BTreeSet::new();
+        // `webhook_url_file` defines a destination with a fixed name.
+        if self.webhook_url_file.is_some() {
+            names.insert(WEBHOOK);
+        }
         for table in self.destinations {
             let error = |message: String| self.source.error(table.span(), message);
             let name = table.get_ref().name();
@@ -184,12 +188,9 @@ impl PagerText<'_> {
         self.check()?;
         let mut receivers = Vec::new();
         if let Some(file) = self.webhook_url_file {
-            receivers.push(Receiver::new(
-                WEBHOOK,
-                Service::Slack,
-                SecretPlace::File(file).read_address(directory)?,
-                None,
-            ));
+            let address = SecretPlace::File(file).read_address(directory)?;
+            let routing_key = None;
+            receivers.push(Receiver::new(WEBHOOK, Service::Slack, address, routing_key));
         }
         for table in self.destinations {
             receivers.push(table.get_ref().read(directory)?);

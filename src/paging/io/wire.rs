@@ -49,6 +49,7 @@ fn slack(text: &Text) -> Value {
 
 /// Builds an Adaptive Card. Unlike a text block, a text run does not interpret Markdown.
 fn teams(text: &Text) -> Value {
+    // Builds one paragraph from pairs of a text and its font weight, or `None` if all texts are empty.
     let block = |runs: &[(&str, &str)]| {
         let runs = runs.iter().filter(|(text, _)| !text.is_empty());
         let runs = Vec::from_iter(

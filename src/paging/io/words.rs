@@ -2,7 +2,7 @@
 //!
 //! Invariant: the first line starts with the broken thing, and a text has a bounded size.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_explain::text::{escape_line, format_count, format_date, format_elapsed, format_time};
 use quorate_paging::{Ending, Event, Member, Message, Notification, Page};
@@ -239,7 +239,9 @@ impl Text {
         omits_error_text: bool,
         now: UnixMillis,
     ) {
-        if let [message] = Vec::from_iter(warnings.values())[..] {
+        if warnings.len() == 1
+            && let Some(message) = warnings.values().next()
+        {
             self.push_labelled(
                 "Warning",
                 &format!(", not a page: this began at {}.", describe_start(message, now)),
@@ -252,8 +254,9 @@ impl Text {
             self.push_item(message);
         }
         self.push_unlisted_count(warnings.len(), MAX_LISTED);
-        let mut steps = warnings.values().map(|message| message.next.as_str());
-        let common_step = steps.next().filter(|first| steps.all(|step| step == *first));
+        // The next step is shown only if it is the same for all warnings.
+        let steps: BTreeSet<&str> = warnings.values().map(|message| message.next.as_str()).collect();
+        let common_step = if steps.len() == 1 { steps.first().copied() } else { None };
         self.push_line("Next", ": ", common_step.unwrap_or("`quorate status` gives the next step for each."));
     }
 
@@ -315,7 +318,7 @@ fn describe_start(message: &Message, now: UnixMillis) -> String {
 
 /// Names the first two things, and counts the others.
 fn list_things<'a>(messages: impl Iterator<Item = &'a Message>) -> String {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let things =
         Vec::from_iter(messages.map(|message| message.thing.as_str()).filter(|thing| seen.insert(*thing)));
     match things[..] {

@@ -174,8 +174,9 @@ impl Page {
         }
     }
 
-    /// Updates the members from the `open` incidents, and ends the page with its last member. Returns whether
-    /// the page must be stored again.
+    /// Updates the page's members (the incidents that it covers) from the `open` incidents, and ends the page once
+    /// all have ended. `ending` returns why an incident has ended. Each change that the destination must receive
+    /// increments the revision. Returns whether the page must be stored again.
     pub(super) fn follow(
         &mut self,
         channel: Channel,
@@ -193,14 +194,17 @@ impl Page {
                 continue;
             };
             if incident.is_confirmed && !member.is_confirmed {
-                // The incident comes from a backup. Its page may have ended since, so send it again.
+                // The member was restored from a backup, and fresh data now confirms it. The destination may
+                // have closed the page since the backup, so send it again.
                 self.delivery = None;
             }
             // A changed action is no news in a chat, which gets separate messages about plans.
             let is_news = incident.message.title != member.message.title
                 || incident.message.related.len() > member.message.related.len()
                 || (channel != Channel::Chat && incident.message.action != member.message.action);
-            self.revision += u64::from(is_news);
+            if is_news {
+                self.revision += 1;
+            }
             has_changed |= is_news || member.is_confirmed != incident.is_confirmed;
             member.is_confirmed = incident.is_confirmed;
             member.message.clone_from(&incident.message);

@@ -21,7 +21,7 @@ use quorate_runtime::{
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
     http::client::HttpClient,
 };
-use quorate_types::Millis;
+use quorate_types::{Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::pager";
 
@@ -103,8 +103,8 @@ impl DeliveryTask {
         }
     }
 
-    /// Passes the sender's incidents and delivery's own to the dispatcher, calls the heartbeat, and stores
-    /// the state if it has changed.
+    /// Passes all open incidents to the dispatcher: those of the process's latest assessment, and those about
+    /// paging itself. Also calls the heartbeat URL, and saves the state file if anything has changed.
     async fn reconcile(&mut self) {
         let now = steady_clock();
         let (changes, sender_state, delivery_state, exit) = {
@@ -132,15 +132,15 @@ impl DeliveryTask {
                 None if own_incidents::is_own(key) => Ending::Recovered,
                 None => Ending::Removed,
             };
+            // Besides a test page, these report a hung process, an exit with an error, and an unsaved state file.
+            let own_incidents = [hung.as_ref(), test.as_ref(), exit.as_ref(), unsaved.as_ref()];
             let open = assessment
                 .incidents
                 .iter()
                 .chain(&failing_destinations)
-                .chain(&hung)
-                .chain(&*test)
-                .chain(&*exit)
-                .chain(&*unsaved);
+                .chain(own_incidents.into_iter().flatten());
             let has_delivery_changed = dispatcher.update(open, ending, now);
+            // `changes` numbers the versions of the state, and `stored_changes` is the version on disk.
             if has_delivery_changed || assessment.state.is_some() {
                 *changes += 1;
             }
@@ -150,9 +150,14 @@ impl DeliveryTask {
             (*changes, assessment.state.take(), dispatcher.state().clone(), exit.clone())
         };
         let is_saved = self.file.save(sender_state, delivery_state, exit).await;
+        self.record_save(is_saved, changes, now);
+    }
+
+    /// Records the outcome of an attempt to save the state with this `version`.
+    fn record_save(&self, is_saved: bool, version: u64, now: UnixMillis) {
         let mut shared = lock(&self.shared);
         if is_saved {
-            shared.stored_changes = changes;
+            shared.stored_changes = version;
         }
         // A failed save raises a warning, which keeps the time of the first failure in a row.
         let since = shared.unsaved.as_ref().map_or(now, |warning| warning.message.since);
@@ -223,9 +228,10 @@ impl DeliveryTask {
         self.heartbeats.try_join_next();
         let client = self.client.clone();
         self.heartbeats.spawn(async move {
-            if let Outcome::Failed(error) | Outcome::Rejected(error) =
-                address.send(&client, None, None).await.outcome
-            {
+            let body = None;
+            let secret = None;
+            let response = address.send(&client, body, secret).await;
+            if let Outcome::Failed(error) | Outcome::Rejected(error) = response.outcome {
                 tracing::warn!(target: LOG_TARGET, error, "cannot call the heartbeat URL");
             }
         });
