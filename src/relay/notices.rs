@@ -46,19 +46,16 @@ impl UnreportedLosses {
             ["why", "lost"].into_iter().filter_map(|field| response[field].as_str()).collect();
         let message: String = texts.join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
         self.update(client, |notice| {
-        // Several replicas usually reject the same request, which is reported only once.
-        let is_new = notice.reported.insert(sequence);
-        if is_new {
-        match notice.messages.len() {
-        ..MAX_MESSAGES => notice.messages.push(format!("a replica rejected events of an earlier request: {message}")),
-        // The list is full, so one last message covers all further requests.
-        MAX_MESSAGES => {
-        let summary = "a replica also rejected events of further earlier requests, which are not listed here";
-        notice.messages.push(summary.to_owned());
-        }
-        _ => {}
-        }
-        }
+            // Several replicas usually reject the same request, which is reported only once.
+            let is_new = notice.reported.insert(sequence);
+            if is_new && notice.messages.len() < MAX_MESSAGES {
+                notice.messages.push(format!("a replica rejected events of an earlier request: {message}"));
+            } else if is_new && notice.messages.len() == MAX_MESSAGES {
+                // The list is full, so one last message covers all further requests.
+                let summary =
+                    "a replica also rejected events of further earlier requests, which are not listed here";
+                notice.messages.push(summary.to_owned());
+            }
             // Forget the oldest request, to bound memory.
             if notice.reported.len() > MAX_REPORTED_REQUESTS {
                 notice.reported.pop_first();
