@@ -99,7 +99,8 @@ fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), &'static str> {
     Ok((name.to_owned(), PathBuf::from(file)))
 }
 
-/// Runs `quorate cluster draft`.
+/// Runs `quorate cluster draft`: adds the keys, policies and relays of one party (an owner) to the draft of a
+/// root, and creates the draft if needed. It warns about each entry that this replaces.
 ///
 /// # Errors
 /// Returns [`Failure`] if a key cannot be used or a file is invalid.
@@ -133,6 +134,7 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
 
 /// Adds the relays of the `--relay` flags, each given as a list of sources and a public key file.
 fn add_relays(draft: &mut Draft, party: &str, relays: &[(String, PathBuf)]) -> Result<(), Failure> {
+    const MAX_PARTY_CHARS: usize = 55; // With a dash and the key's prefix, a name has at most 64.
     let mut sources_by_key: BTreeMap<Digest, BTreeSet<SourceId>> = BTreeMap::new();
     for (sources, file) in relays {
         if draft.is_for_next_root() {
@@ -148,7 +150,8 @@ fn add_relays(draft: &mut Draft, party: &str, relays: &[(String, PathBuf)]) -> R
         sources.extend(sources_by_key.remove(&ed25519).unwrap_or_default());
         sources_by_key.insert(ed25519, sources.clone());
         // The key's prefix distinguishes the relays of one party.
-        let name = format!("{party:.55}-{:.8}", ed25519.to_string());
+        let key_prefix = format!("{:.8}", ed25519.to_string());
+        let name = format!("{party:.MAX_PARTY_CHARS$}-{key_prefix}");
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }
     Ok(())
@@ -191,6 +194,7 @@ fn add_members(
         requests: (!may.is_empty()).then(|| kinds.collect()),
     };
 
+    let no_api = None; // Only a replica has an API address.
     let mut add = |role, name: &str, key: Signer, api: Option<&String>| {
         let scope = if role == KeyRole::Operator { scope.clone() } else { OperatorScope::UNLIMITED };
         let member =
@@ -202,14 +206,14 @@ fn add_members(
 
     if let Some(file) = owner {
         let no_name = ""; // An owner has its party's name.
-        add(KeyRole::Owner, no_name, Signer::open(file)?, None)?;
+        add(KeyRole::Owner, no_name, Signer::open(file)?, no_api)?;
     }
     for (index, (address, file)) in replica.iter().enumerate() {
         let key = read_secret_key(file).map_err(Failure::refusal_error)?;
         add(KeyRole::Replica, address, key.into(), api.get(index))?;
     }
     for (name, file) in operator {
-        add(KeyRole::Operator, name, Signer::open(file)?, None)?;
+        add(KeyRole::Operator, name, Signer::open(file)?, no_api)?;
     }
     Ok(())
 }
@@ -319,6 +323,7 @@ struct DraftWrittenEvent {
 }
 
 impl DraftWrittenEvent {
+    /// Describes the written draft. `missing` is why a first root cannot be signed yet, or `None` if it can.
     fn from_draft(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_for_next_root();
         let missing = if is_next {

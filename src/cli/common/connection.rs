@@ -77,3 +77,8 @@ impl ClusterFlags {
         self.access.access_to(&self.replicas)
     }
 }
+
+/// The condition for an `await_*` query that returns the first value on which the replicas agree.
+pub(crate) const fn accept_any<T>(_value: &T) -> bool {
+    true
+}

@@ -53,8 +53,9 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
     };
     let Some(SelectedProfile { path, profile, team }) = selected else { return Ok(command) };
     // Relative paths in a profile start at the profile's directory.
-    let resolve =
-        |file: Option<PathBuf>| file.map(|file| path.with_file_name("").join(file).into_os_string());
+    let profile_directory = path.with_file_name("");
+    let resolve = |file: Option<PathBuf>| file.map(|file| profile_directory.join(file).into_os_string());
+    // Each flag is identified by its environment variable. `None` leaves its default unchanged.
     let defaults = [
         // A profile contains the root, so it also serves as the root file.
         ("QUORATE_ROOT", Some(path.clone().into_os_string())),
@@ -76,7 +77,8 @@ struct RawArguments {
 }
 
 impl RawArguments {
-    /// Reads this process's arguments, and extracts the subcommand names from them.
+    /// Reads this process's arguments up to `--`. `subcommands` gets each word that is neither a flag nor a
+    /// global flag's value, followed by a space: `-o jsonl policy list` gives `"policy list "`.
     fn of_process() -> Self {
         let words: Vec<OsString> = env::args_os().skip(1).take_while(|word| word != "--").collect();
         let mut subcommands = String::new();
@@ -123,20 +125,24 @@ struct SelectedProfile {
     team: Option<TeamDirectory>,
 }
 
+fn warn_if_team_is_missing() {
+    if let Err(error) = TeamDirectory::find(None) {
+        print_error(format_args!("warning: {error}"));
+    }
+}
+
 /// Reads the team's profile, or else the profile `default`. Returns `None` if it is missing or unusable, or if
 /// the flags select another cluster.
 fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
     let root = arguments.flag_or_variable("--root", "QUORATE_ROOT");
     let replicas = arguments.flag_or_variable("--replica", "QUORATE_REPLICAS");
-    // A directory that the environment names is used even if it is missing, which causes the warning below.
+    // A directory that the environment names is used even if it is missing, so that the user gets a warning.
     let team = selects_team()
         .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
-
     let names_cluster = root.is_some() || replicas.is_some();
     let only_prints_help = arguments.subcommands.is_empty() || arguments.is_any_of(&["help"]);
-    let uses_team = team.is_some() && !names_cluster && !only_prints_help;
-    if uses_team && let Err(error) = TeamDirectory::find(None) {
-        print_error(format_args!("warning: {error}"));
+    if team.is_some() && !names_cluster && !only_prints_help {
+        warn_if_team_is_missing();
     }
 
     let path = match &team {
@@ -149,10 +155,11 @@ fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
     }
     let profile = Profile::read(&path);
     // Replicas that the profile does not list may belong to another cluster too.
-    if let Some(urls) = replicas
-        && !profile.as_ref().is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()))
-    {
-        return None;
+    if let Some(urls) = replicas {
+        let is_listed = profile.as_ref().is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()));
+        if !is_listed {
+            return None;
+        }
     }
     match profile {
         Ok(profile) => Some(SelectedProfile { path, profile, team }),

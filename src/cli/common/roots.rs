@@ -10,7 +10,7 @@ use std::{
 
 use crate::Failure;
 use quorate_client::files::{read_envelope, read_root};
-use quorate_documents::root::{Root, Roots, VerifiedRoot};
+use quorate_documents::root::{Root, RootReplica, Roots, VerifiedRoot};
 use quorate_knowledge::fold::check_succession;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Committee, Utc};
@@ -124,13 +124,13 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
     Some(format!("{why}; make the change in several epochs"))
 }
 
-/// Returns a warning if clients that follow the roots could not learn of the root `next`.
+/// Returns a warning if agents, relays and operators could not fetch the root `next`, because too few
+/// replicas keep the API address that they have in `before`. A root without API addresses needs no warning.
 pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let with_api: Vec<_> = before.root().replicas.iter().filter(|replica| replica.api.is_some()).collect();
-    let stay = with_api
-        .iter()
-        .filter(|old| next.replicas.iter().any(|new| (new.keyid, &new.api) == (old.keyid, &old.api)))
-        .count();
+    let keeps_key_and_address =
+        |old: &RootReplica| next.replicas.iter().any(|new| new.keyid == old.keyid && new.api == old.api);
+    let stay = with_api.iter().filter(|old| keeps_key_and_address(old)).count();
     // A client needs the new root from f + 1 replicas, so that one of them is honest.
     let needed = before.committee().size().weak_quorum();
     (!with_api.is_empty() && stay < needed).then(|| {

@@ -14,8 +14,9 @@ use quorate_types::TargetId;
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Finds the exceptions and freezes in `genesis` that match no object. They are compared with the objects
-/// that a team's engine lists, if that is needed and possible, and otherwise with `known`.
+/// Returns the names in patterns' `except` lists and in freezes that match no object of the engine, such as
+/// a misspelled DAG. `known` has the objects that the caller already has. If those are not enough, a team's
+/// engine is asked for its list; if that fails or times out, `known` is used after all.
 pub(crate) async fn find(
     genesis: &Genesis,
     known: KnownObjects<'_>,

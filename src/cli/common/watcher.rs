@@ -90,8 +90,9 @@ pub(crate) fn team_url_file(root: Option<&Path>) -> Option<PathBuf> {
 }
 
 impl WatcherClient {
-    /// Returns the watcher of the team that the flags select, or `None` if there is no such team or watcher.
-    /// The watcher writes its URL to a file when it starts.
+    /// Returns a client for the watcher (`quorate watch`) of the team that the flags select, or `None` if
+    /// there is no such team or watcher. The result is an error if the watcher has not yet written its URL to
+    /// a file, which it does when it starts.
     pub(crate) fn of_team(access: &AccessFlags) -> Option<Result<Self, Failure>> {
         let file = team_url_file(access.root.as_deref())?;
         Some(match std::fs::read_to_string(file) {

@@ -92,6 +92,7 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
         )
         .await?;
     let pages: Vec<&HistoryPage> = answers.by_url.iter().map(|(_, page)| page).collect();
+    // An entry counts as confirmed if `answers.needed` replicas (f + 1) report it.
     let (lines, has_more) = merge(&pages, answers.needed, limit as usize);
     for missing in missing_parts(&pages, answers.needed) {
         output.warn(format_args!("the history lacks {missing}"))?;
@@ -148,9 +149,10 @@ async fn fetch_incidents(
         return Ok(VecDeque::new());
     }
     let answer = WatcherClient::ask_team(&arguments.replicas.access, quorate_api::routes::HISTORY).await;
-    let mut incidents: VecDeque<IncidentEvent> = match answer.transpose() {
-        Ok(incidents) => incidents.unwrap_or_default(),
-        Err(failure) => {
+    let mut incidents: VecDeque<IncidentEvent> = match answer {
+        None => VecDeque::new(), // There is no watcher.
+        Some(Ok(incidents)) => incidents,
+        Some(Err(failure)) => {
             output.warn(format_args!("the history lacks the incidents of pipelines: {failure}"))?;
             VecDeque::new()
         }
@@ -181,20 +183,20 @@ impl fmt::Display for Printed<'_, IncidentEvent> {
 impl fmt::Display for Printed<'_, HistoryLine<'_>> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HistoryEntry { time_ms, kind, who, what, why, diff, .. } = self.0.entry;
-        let doubt = if self.0.confirmed { "" } else { "[unconfirmed] " };
+        let unconfirmed_mark = if self.0.confirmed { "" } else { "[unconfirmed] " };
         // The replicas have no agreed time before their first reports.
         let time = if time_ms.as_millis() == 0 {
             "before the first window".to_owned()
         } else {
             format_date(*time_ms)
         };
-        write!(f, "{time}  {:<13}  {doubt}{who}: {what}", <&str>::from(kind).replace('_', " "))?;
+        write!(f, "{time}  {:<13}  {unconfirmed_mark}{who}: {what}", <&str>::from(kind).replace('_', " "))?;
         if let Some(why) = why {
             write!(f, " ({why})")?;
         }
-        let mut lines = diff.iter().flat_map(|diff| diff.lines());
-        lines.by_ref().take(MAX_DIFF_LINES).try_for_each(|line| write!(f, "\n    | {line}"))?;
-        match lines.count() {
+        let Some(diff) = diff else { return Ok(()) };
+        diff.lines().take(MAX_DIFF_LINES).try_for_each(|line| write!(f, "\n    | {line}"))?;
+        match diff.lines().skip(MAX_DIFF_LINES).count() {
             0 => Ok(()),
             more => write!(f, "\n    {more} more lines; `-o jsonl` has the whole diff"),
         }

@@ -95,25 +95,26 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     };
     let heads = parse_heads(url, heads, roots.as_ref())?;
 
-    // In a large fleet, targets with neither a plan (cycle 0) nor a stop appear only in the JSON output.
-    let is_left_out = |status: &TargetStatus| {
-        targets.len() > MAX_IDLE_TARGETS && status.seq == CycleNumber::ZERO && status.stopped_by.is_empty()
-    };
+    let has_plan = |status: &TargetStatus| status.seq != CycleNumber::ZERO;
+    // In a large fleet, targets with neither a plan nor a stop appear only in the JSON output.
+    let is_large_fleet = targets.len() > MAX_IDLE_TARGETS;
+    let is_left_out =
+        |status: &TargetStatus| is_large_fleet && !has_plan(status) && status.stopped_by.is_empty();
     let left_out = targets.iter().filter(|status| is_left_out(status)).count();
     if left_out > 0 {
         output.human_line(format_args!("targets without a plan: {left_out}; `-o jsonl` lists them"))?;
     }
     let mut plans_shown = 0;
     for status in &targets {
-        let summary = TargetSummaryLine::new(status, &heads, roots.is_some());
+        let are_heads_verified = roots.is_some();
+        let summary = TargetSummaryLine::new(status, &heads, are_heads_verified);
         if is_left_out(status) {
             output.record(&summary)?;
         } else {
             output.event(&summary)?;
         }
-        // Skip targets without a plan. They are the majority in a large fleet, and each request costs a round
-        // trip.
-        if status.seq == CycleNumber::ZERO && targets.len() > 1 {
+        // Each request costs a round trip, so a target without a plan is queried only if it is the only one.
+        if !has_plan(status) && targets.len() > 1 {
             continue;
         }
         plans_shown +=
@@ -140,9 +141,10 @@ async fn print_plans(
     }
     let count = plans.len();
     // The history provides each plan's results. A plan has about four entries, so eight each leave a margin.
-    // Errors are ignored, because a replica of an earlier release serves no history.
+    let max_entries = 8 * count;
     let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
-    let page = fetch_newest(replica.clone(), query, 8 * count).await;
+    let page = fetch_newest(replica.clone(), query, max_entries).await;
+    // Errors are ignored, because a replica of an earlier release serves no history.
     let history = page.map(|page| page.entries).unwrap_or_default();
     for envelope in plans {
         let mut line = LoggedPlanLine::from_envelope(envelope, roots)?;
@@ -197,6 +199,8 @@ struct TargetSummaryLine<'a> {
 }
 
 impl<'a> TargetSummaryLine<'a> {
+    /// Combines a target's status with its entry in `heads`. `verified` is whether their certificates were
+    /// checked. The mode, head and time are `None` if no head lists the target yet.
     fn new(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
         let head_and_mode = heads.iter().find_map(|head| {
             let entry = head.targets.iter().find(|entry| entry.target == status.target)?;

@@ -143,6 +143,7 @@ pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
     };
     match list.await {
         Ok(listing) => listing.pipelines.is_empty(),
+        // A login that may not list them gets "forbidden" or "not found".
         Err(error) => error.status().is_some_and(|status| matches!(status.as_u16(), 403 | 404)),
     }
 }

@@ -83,9 +83,10 @@ pub struct StatusArgs {
     cluster: ClusterFlags,
 }
 
-/// Prints the status of a standalone watcher, or else that of a team's pipelines and of all replicas.
+/// Prints the status of a standalone watcher (`quorate watch`), or else that of a team's pipelines and of all
+/// replicas. The result is degraded if either has a problem.
 pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    // These flags concern only the replicas, so no watcher is asked.
+    // `--dependencies` and `--wait-ready` concern only the replicas, so no watcher is asked.
     let is_about_replicas = arguments.dependencies || arguments.wait_whole.is_some();
     if !is_about_replicas && let Some(watcher) = arguments.watcher.connect(&arguments.cluster).await? {
         return show_watcher(&watcher, output).await;
@@ -147,7 +148,8 @@ async fn show_replicas(arguments: StatusArgs, output: CliOutput) -> Result<ExitC
         }
     }
 
-    // `--wait-ready` is for rolling restarts, where success means that the next replica may be restarted.
+    // `--wait-ready` (the field `wait_whole`) is for rolling restarts. Success means that the next replica
+    // may be restarted, which is safe only once every replica has reported a complete window.
     let is_rollout = arguments.wait_whole.is_some();
     let code = exit_code(&lines, &health, is_rollout);
     if is_rollout

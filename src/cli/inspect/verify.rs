@@ -160,14 +160,18 @@ impl fmt::Display for VerifiedPlanReport {
         writeln!(f, "  until      {}", Utc(self.expires_at))?;
         write!(f, "  digest     {}", self.plan)?;
         if let Some(HeadReport { number, time, mode }) = &self.head {
-            let mode = match mode {
+            let verdict = match mode {
                 Mode::Act if *time > self.expires_at => "has expired",
                 Mode::Act => "may be applied",
                 Mode::Waiting => "is not approved, or no longer valid",
                 Mode::Hold => "is on hold",
                 Mode::Revoked => "is withdrawn",
             };
-            write!(f, "\n  head {number}: the plan is the target's newest and {mode}, as of {}", Utc(*time))?;
+            write!(
+                f,
+                "\n  head {number}: the plan is the target's newest and {verdict}, as of {}",
+                Utc(*time)
+            )?;
         }
         Ok(())
     }

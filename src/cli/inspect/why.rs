@@ -32,7 +32,7 @@ use quorate_explain::{
 };
 use quorate_knowledge::proposal::ProposalState;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{TargetId, UnixMillis};
+use quorate_types::{Millis, TargetId, UnixMillis};
 use quorate_watch::PipelineExplanation;
 
 const HELP_EXAMPLES: &str = "\
@@ -79,8 +79,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
                 Failure::usage_error(error).with_hint("`quorate scan --since` estimates earlier pages")
             );
         }
-        let path = format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name));
-        let pipelines: Vec<PipelineExplanation> = watcher.get(&path).await?;
+        let pipelines: Vec<PipelineExplanation> = watcher.get(&pipelines_path(name)).await?;
         pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
         return Ok(ExitCode::Done);
     }
@@ -91,7 +90,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         }
         output.human_line(format_args!("at {time}"))?;
     }
-    let path = format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name));
+    let path = pipelines_path(name);
     let pipelines =
         WatcherClient::ask_team::<Vec<PipelineExplanation>>(&arguments.replicas.access, &path).await;
     let pipelines = match pipelines {
@@ -103,7 +102,8 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
 
     let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
     if explained.is_err() {
-        // The name may instead be that of a pipeline or of a group of policies.
+        // The name may instead be that of a pipeline or of a group of policies. If so, each related policy is
+        // explained, and the last result replaces the error.
         for policy in find_related(&arguments.replicas, name).await.unwrap_or_default() {
             explained = explain_policies(&arguments.replicas, &policy, at, output).await;
         }
@@ -112,7 +112,13 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     if pipelines.is_empty() { explained } else { Ok(ExitCode::Done) }
 }
 
-/// Returns the names of the policies that act on the pipeline `name`, or are in the group `name`.
+/// Returns the path at which a watcher explains the pipelines called `name`.
+fn pipelines_path(name: &str) -> String {
+    format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name))
+}
+
+/// Returns the names of the policies that act on the pipeline `name` (its remedies), followed by those in the
+/// group of policies `name`.
 async fn find_related(cluster: &ClusterFlags, name: &str) -> Result<Vec<String>, ClientError> {
     let replica = cluster.to_access().connect_to_one().await?;
     let genesis = replica.with_members(served_genesis(&replica.fetch_policies().await?)?).await?;
@@ -142,7 +148,7 @@ async fn explain_policies(
     }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
-        // A name without a slash may be a template's.
+        // Only a name without a slash can be that of a template, which has no policies until it has targets.
         if !name.contains('/') {
             output.human_line("  next: if this is a policy with `for_each`, it has no targets yet; `quorate status` shows why")?;
         }
@@ -155,14 +161,16 @@ async fn explain_policies(
     Ok(ExitCode::Done)
 }
 
-/// Shows the proposals that hold a target or wait to change it, if enough replicas agree on them.
+/// Prints a target's state, and the proposals that explain it or wait to change it. Each is printed only if
+/// `answers.needed` replicas (f + 1) report the same.
 async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Result<(), Failure> {
     let fetch = |replica: ReplicaClient| {
         let query = [("target", Some(target.to_owned()))];
         async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
     };
     // Replicas of earlier releases do not serve proposals, so an error is not reported.
-    let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
+    let is_never_empty = |_: &ProposalsPage| false;
+    let Ok(answers) = replicas.ask_all(fetch, is_never_empty).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
     let is_confirmed = |overview: &TargetOverview| {
@@ -211,6 +219,7 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         // These reasons are the stages that follow a plan's creation.
         let has_acted = ["certificate", "approval", "agent", "applied", "not_applied", "evaluating"]
             .contains(&reason.as_str());
+        // `at_ms` is the past time that `--at` asked about, or `None` for the present.
         let outcome = match (has_acted, line.at_ms) {
             (true, _) => "made a plan",
             (false, Some(_)) => "did not act",
@@ -224,9 +233,9 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
                 None => (wall_clock(), "from now"),
             };
             write!(f, ", until {}", format_time(until))?;
-            // Less than a second is not worth showing.
-            if until.since(now).as_millis() >= 1000 {
-                write!(f, " ({} {when})", format_elapsed(until.since(now)))?;
+            let remaining = until.since(now);
+            if remaining >= Millis::from_secs(1) {
+                write!(f, " ({} {when})", format_elapsed(remaining))?;
             }
         }
         for Step { link, state, detail } in steps {
@@ -275,8 +284,12 @@ impl fmt::Display for ReasonGroups<'_> {
             let state = <&str>::from(state);
             let reason = reason.replace('_', " ");
             let count = policies.len();
-            let doubt = if *confirmed { "" } else { " (unconfirmed)" };
-            writeln!(f, "  {state:<8} {count:>5}  {reason}{doubt}: {}", format_truncated_names(policies))?;
+            let unconfirmed_mark = if *confirmed { "" } else { " (unconfirmed)" };
+            writeln!(
+                f,
+                "  {state:<8} {count:>5}  {reason}{unconfirmed_mark}: {}",
+                format_truncated_names(policies)
+            )?;
         }
         f.write_str("  next: `quorate why NAME` explains one of them, and `-o jsonl` all")
     }

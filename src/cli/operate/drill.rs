@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use crate::{
     ExitCode, Failure,
     common::{
-        motion::MotionSignedEvent, operator::OperatorArguments, text::write_table, time::parse_any_duration,
+        connection::accept_any, motion::MotionSignedEvent, operator::OperatorArguments, text::write_table,
+        time::parse_any_duration,
     },
     output::CliOutput,
 };
@@ -85,7 +86,9 @@ struct DrillDelayArgs {
     drilled: DrillScopeArgs,
 }
 
-/// Starts the drill, waits for it to end and prints the report.
+/// Signs the motion (a vote of operators) for a drill, which injects a fault for a limited time. If that was
+/// the last signature needed, it waits for the drill to end and prints the report. The result is degraded if
+/// the drill ended early.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if the drill is refused, and 1 if the replicas do not respond.
@@ -113,7 +116,7 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
 
     let mut session = operator.open_session(output).await?;
     // This fails before anything is signed if the cluster's rules do not support drills.
-    session.replicas.await_conduct_overview(|_| true).await?;
+    session.replicas.await_conduct_overview(accept_any).await?;
     let motion = Motion::Drill {
         drill: Drill { replicas: names.into_iter().collect(), trouble: fault, lasts_ms: lasts },
     };
@@ -133,13 +136,12 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
          now",
         format_duration(lasts)
     ))?;
-    session.replicas.client = session
-        .replicas
-        .client
-        .with_extended_deadline(Duration::from_millis(lasts.as_millis()) + DRILL_END_GRACE);
+    let time_for_report = Duration::from_millis(lasts.as_millis()) + DRILL_END_GRACE;
+    session.replicas.client = session.replicas.client.with_extended_deadline(time_for_report);
     let report = tokio::select! {
         report = await_report(&session, request) => report?,
         _ = interrupted => {
+            // Each request of a session needs a new counter.
             session.advance_counter();
             match session.sign_motion(Motion::EndDrill {}).await {
                 Err(error) if error.kind() != ErrorKind::Refused => return Err(error.into()),
@@ -191,7 +193,10 @@ impl DrillSummary {
 
 impl fmt::Display for DrillSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let commands_per_minute =
+            |period: &DrillMeasurements| (period.commands * 60).checked_div(period.seconds);
         let row = |replica: &String, DrillReport { before, during, .. }: &DrillReport| {
+            // Formats one cell, such as `12 -> 40`. A figure that was not measured is `-`.
             let before_and_during = |figure: fn(&DrillMeasurements) -> Option<u64>| {
                 let [before, during] = [before, during]
                     .map(|period| figure(period).map_or("-".to_owned(), |value| value.to_string()));
@@ -200,7 +205,7 @@ impl fmt::Display for DrillSummary {
             vec![
                 replica.clone(),
                 before_and_during(|period| Some(period.seconds)),
-                before_and_during(|period| (period.commands * 60).checked_div(period.seconds)),
+                before_and_during(commands_per_minute),
                 before_and_during(|period| period.commit_p99_ms.map(Millis::as_millis)),
                 before_and_during(|period| period.cycle_ms.map(Millis::as_millis)),
                 before_and_during(|period| period.plan_ms.map(Millis::as_millis)),

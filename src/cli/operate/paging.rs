@@ -180,8 +180,8 @@ struct Answers {
     are_all_refused: bool,
 }
 
-/// Posts `request` to a standalone watcher, or else to the team's watcher and all replicas. `describe` turns
-/// each successful response into output lines.
+/// Posts `request` to a standalone watcher, or else to the team's watcher and all replicas. Returns the
+/// output lines, which `describe` builds for each successful response.
 async fn ask<T: DeserializeOwned + Send + 'static>(
     senders: &SenderFlags,
     path: &str,
@@ -196,44 +196,51 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
         let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
         (client, urls)
     };
-    let mut responses = Vec::new();
 
     let mut lines = Vec::new();
-    if let Some(Err(failure)) = &teams_watcher {
+    let mut responses = Vec::new();
+    let mut asked_urls = Vec::new();
+    match teams_watcher {
+        None => {}
         // The watcher has never started or is unusable. The replica pages about that, so it is still asked.
-        let error = Some(failure.to_string());
-        lines.push(ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
-    }
-    if let Some(Ok(watcher)) = teams_watcher {
-        responses = post_to_all(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
-        // The watcher has all the replica's destinations, and one test page is enough.
-        if path == routes::TEST_PAGE && responses.iter().all(Result::is_ok) {
-            urls.clear();
+        Some(Err(failure)) => {
+            let error = Some(failure.to_string());
+            lines.push(ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
         }
-        urls.insert(0, watcher.url);
+        Some(Ok(watcher)) => {
+            responses = post_to_all(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
+            asked_urls.push(watcher.url);
+            // The watcher has all the replica's destinations, and one test page is enough.
+            if path == routes::TEST_PAGE && responses.iter().all(Result::is_ok) {
+                urls.clear();
+            }
+        }
     }
-    let watchers_asked = responses.len();
-    responses.extend(post_to_all(&client, &urls[watchers_asked..], path, request).await);
+    let has_asked_teams_watcher = !responses.is_empty();
+    responses.extend(post_to_all(&client, &urls, path, request).await);
+    asked_urls.extend(urls);
 
     // A pipeline's name is unknown to the replica, and a policy's to the watcher. If both were asked and one
     // accepted, the other's rejection of the name is not an error.
-    let is_accepted_with_watcher = watchers_asked > 0 && responses.iter().any(Result::is_ok);
+    let tolerates_unknown_name = has_asked_teams_watcher && responses.iter().any(Result::is_ok);
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
-    for (url, response) in urls.iter().zip(responses) {
+    for (url, response) in asked_urls.iter().zip(responses) {
         let described = match response {
             Ok(response) => describe(response),
-            Err(refusal) => {
-                let is_forbidden = matches!(refusal, PagingRefusal::Forbidden(_));
-                let is_for_another_sender =
-                    is_accepted_with_watcher && matches!(refusal, PagingRefusal::Invalid(_));
-                let skipped = is_forbidden || is_for_another_sender;
-                vec![ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }]
-            }
+            Err(refusal) => vec![refusal_line(&refusal, tolerates_unknown_name)],
         };
         lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
     }
     Ok(Answers { lines, are_all_refused })
+}
+
+/// Returns the line for a refusal. It is marked as skipped if the refusal does not count as an error.
+fn refusal_line(refusal: &PagingRefusal, tolerates_unknown_name: bool) -> ResultLine {
+    let is_forbidden = matches!(refusal, PagingRefusal::Forbidden(_));
+    let is_for_another_sender = tolerates_unknown_name && matches!(refusal, PagingRefusal::Invalid(_));
+    let skipped = is_forbidden || is_for_another_sender;
+    ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }
 }
 
 /// Prints the lines, and derives the exit code. `failure` is the message for the case that nothing succeeded.

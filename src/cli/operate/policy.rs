@@ -16,6 +16,7 @@ use self::change::{ApplyArguments, apply, prepare_change, warn_of_ended_holds};
 use crate::{
     ExitCode, Failure,
     common::{
+        connection::accept_any,
         files::rewrite_file,
         operator::{OperatorArguments, ReplicaQueryArgs, submit_and_report},
         profile::POLICY_VARIABLE,
@@ -24,7 +25,7 @@ use crate::{
 };
 use quorate_client::policy_change::{PolicyChange, PolicyProgress};
 use quorate_config::{PolicyFile, enable_policy, expand_group, warnings_under_rules, without_defaults};
-use quorate_documents::genesis::Genesis;
+use quorate_documents::{genesis::Genesis, pattern::Pattern};
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_runtime::{config_file::ConfigText, text_file};
 use quorate_types::Utc;
@@ -117,7 +118,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         PolicyCommand::Show { brief, replicas } => {
             // Warnings go to standard error, so that the policies can be redirected to a file.
             let output = output.beside_document();
-            let served = replicas.connect(output).await?.await_policies(|_| true).await?;
+            let served = replicas.connect(output).await?.await_policies(accept_any).await?;
             output.document(if brief { without_defaults(&served.text) } else { served.text.clone() })?;
             if let Ok(file) = PolicyFile::parse("the policies in force", &served.text) {
                 for warning in warnings_under_rules(file.placeholder_genesis()) {
@@ -169,7 +170,8 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     // An outdated file would undo every change that was made from another copy, such as a freeze.
     let mut other_changes = wanted.diff.clone();
     other_changes.policies.retain(|entry| {
-        let is_requested = names.contains(&entry.name) && entry.keys.keys().eq(["then.mode"]);
+        let changes_only_mode = entry.keys.keys().eq(["then.mode"]);
+        let is_requested = names.contains(&entry.name) && changes_only_mode;
         !is_requested
     });
     if !other_changes.is_empty() {
@@ -205,12 +207,18 @@ async fn report_permissions(
     arguments: &ApplyArguments,
     output: CliOutput,
 ) -> Result<(), Failure> {
-    let policies =
-        genesis.declarations().map(|(policy, _)| policy).filter(|policy| names.contains(&policy.name));
-    let globs = Vec::from_iter(policies.filter_map(|policy| Some(&policy.for_each.as_ref()?.target)));
-    let patterns =
-        genesis.patterns().iter().filter(|pattern| globs.iter().any(|glob| pattern.may_overlap(glob)));
-    let patterns = Vec::from_iter(patterns);
+    // Find the patterns whose members these policies could change.
+    let mut target_globs = Vec::new();
+    for (policy, _instances) in genesis.declarations() {
+        if names.contains(&policy.name)
+            && let Some(for_each) = &policy.for_each
+        {
+            target_globs.push(&for_each.target);
+        }
+    }
+    let is_affected = |pattern: &&Pattern| target_globs.iter().any(|glob| pattern.may_overlap(glob));
+    let patterns = Vec::from_iter(genesis.patterns().iter().filter(is_affected));
+
     // Only a team's directory has the agent's login, and permissions are checked for each pattern.
     if let Some(team) = arguments.operator.cluster().access.team()
         && !patterns.is_empty()

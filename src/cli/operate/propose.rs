@@ -9,7 +9,8 @@ use std::fmt;
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::parse_target, operator::OperatorArguments, proposals::ProposalEvent, text::parse_reason,
+        cluster::parse_target, connection::accept_any, operator::OperatorArguments, proposals::ProposalEvent,
+        text::parse_reason,
     },
     output::CliOutput,
 };
@@ -133,10 +134,12 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         ("finding", finding.clone()),
     ];
     let cluster = &session.replicas;
-    // A cluster that is starting refuses everything, so `None` keeps the query waiting until it has started.
+    // `check` is `None` for an unknown target. A cluster that is starting refuses everything, so the closure
+    // returns `None` then, which makes the query wait.
     let once_started = |check: Option<ProposalCheck>| {
         let refusal = check.as_ref().and_then(|check| check.refusal.as_ref());
-        refusal.is_none_or(|refusal| refusal.limit != "starting").then_some(check)
+        let is_starting = refusal.is_some_and(|refusal| refusal.limit == "starting");
+        if is_starting { None } else { Some(check) }
     };
     let check =
         cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
@@ -171,6 +174,30 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
     follow(&session, &target, committed.outcome.digest, wait, output).await
 }
 
+/// Returns the exit code for a proposal's outcome, or `None` if the command should keep following it.
+fn final_exit_code(status: &ProposalStatus, waits_for_approval: bool) -> Option<ExitCode> {
+    match status.proposal.state {
+        ProposalState::Waiting if waits_for_approval => None,
+        // One agent has refused the plan, but another may still apply it.
+        ProposalState::Refused { .. } if status.delay.is_some() => None,
+        ProposalState::Approved | ProposalState::Planned => None,
+        ProposalState::Waiting | ProposalState::Shadow => Some(ExitCode::Degraded),
+        ProposalState::Refused { .. } => Some(ExitCode::Refused),
+        ProposalState::Applied
+        | ProposalState::Holding { .. }
+        | ProposalState::Restoring { .. }
+        | ProposalState::Restored
+        | ProposalState::Ended { .. } => Some(ExitCode::Done),
+    }
+}
+
+/// Returns a value that orders the statuses of one proposal from earlier to later.
+fn progress(ProposalStatus { proposal, .. }: &ProposalStatus) -> (bool, usize, bool) {
+    let has_plan = proposal.plan.is_some();
+    let is_closed = !proposal.is_open();
+    (has_plan, proposal.approved_by.len(), is_closed)
+}
+
 /// Prints the proposal's progress until its outcome is known, or it waits for approval and `wait` is not set.
 async fn follow(
     session: &OperatorSession,
@@ -179,32 +206,15 @@ async fn follow(
     wait: bool,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let mut status = session.replicas.await_proposal((target, id), |_| true).await?;
+    let mut status = session.replicas.await_proposal((target, id), accept_any).await?;
     loop {
-        // `None` means that the outcome is not known yet.
-        let final_code = match status.proposal.state {
-            ProposalState::Waiting if wait => None,
-            // One agent has refused the plan, but another may still apply it.
-            ProposalState::Refused { .. } if status.delay.is_some() => None,
-            ProposalState::Approved | ProposalState::Planned => None,
-            ProposalState::Waiting | ProposalState::Shadow => Some(ExitCode::Degraded),
-            ProposalState::Refused { .. } => Some(ExitCode::Refused),
-            ProposalState::Applied
-            | ProposalState::Holding { .. }
-            | ProposalState::Restoring { .. }
-            | ProposalState::Restored
-            | ProposalState::Ended { .. } => Some(ExitCode::Done),
-        };
-        if let Some(final_code) = final_code {
+        if let Some(final_code) = final_exit_code(&status, wait) {
             output.event(&ProposalEvent { status: &status })?;
             return Ok(final_code);
         }
 
         let delay = status.delay.as_ref().map_or_else(String::new, |delay| format!(": {delay}"));
         output.human_line(format_args!("{}{delay}", status.proposal))?;
-        let progress = |status: &ProposalStatus| {
-            (status.proposal.plan.is_some(), status.proposal.approved_by.len(), !status.proposal.is_open())
-        };
         // A replica that is behind still has an earlier status, which must not count as a change.
         let is_newer = |newer: &ProposalStatus| *newer != status && progress(newer) >= progress(&status);
         if let Ok(newer) = session.replicas.await_proposal((target, id), is_newer).await {

@@ -11,6 +11,7 @@ use self::display::{CaseReport, ReplicaRanking};
 use crate::{
     ExitCode, Failure,
     common::{
+        connection::accept_any,
         motion::MotionSignedEvent,
         operator::{OperatorArguments, ReplicaQueryArgs},
         roots::{RootFiles, verify_in_any_epoch},
@@ -169,7 +170,7 @@ pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<Ex
 }
 
 async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (overview, statuses) = arguments.connect(output).await?.await_conduct_overview(|_| true).await?;
+    let (overview, statuses) = arguments.connect(output).await?.await_conduct_overview(accept_any).await?;
     let ranking = ReplicaRanking::new(overview, &statuses);
     output.event(&ranking)?;
     Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
@@ -195,7 +196,7 @@ async fn show(
         // Rules version 1 has no conduct records. The overview request reports that, so its error comes
         // first.
         Err(error) => {
-            replicas.await_conduct_overview(|_| true).await?;
+            replicas.await_conduct_overview(accept_any).await?;
             return Err(error.into());
         }
     };
@@ -219,20 +220,20 @@ fn verify(file: &Path, roots: &RootFiles, output: CliOutput) -> Result<ExitCode,
     Ok(ExitCode::Done)
 }
 
-/// Builds a proposal for operators to vote on from the current conduct settings, and submits this operator's
-/// signed vote for it.
+/// Signs and submits this operator's vote for a motion, which is a decision about replicas' conduct that
+/// operators of several owners must sign. `build_motion` gets the current conduct settings.
 async fn vote(
     operator: OperatorArguments,
-    motion: impl FnOnce(ConductSettings) -> Motion,
+    build_motion: impl FnOnce(ConductSettings) -> Motion,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let session = operator.open_session(output).await?;
-    let (overview, _) = session.replicas.await_conduct_overview(|_| true).await?;
-    let motion = motion(overview.settings);
+    let (overview, _) = session.replicas.await_conduct_overview(accept_any).await?;
+    let motion = build_motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {
         output.human_line(format_args!("current settings: {}", overview.settings))?;
     }
-    let (request, open) = session.sign_motion(motion.clone()).await?;
-    output.event(&MotionSignedEvent::new(motion, request, open))?;
+    let (request, still_open) = session.sign_motion(motion.clone()).await?;
+    output.event(&MotionSignedEvent::new(motion, request, still_open))?;
     Ok(ExitCode::Done)
 }

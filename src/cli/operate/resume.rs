@@ -62,11 +62,12 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
         })?;
     }
     if arguments.recovery_only {
-        // FOLD-N8: no operator signed a stop from a recovery, so its key ID is zero.
+        // FOLD-N8: recovering from a lost quorum stops every target. No operator signs those stops, so their
+        // key ID is zero.
         for target_stops in stops.stops.values_mut() {
             target_stops.retain(|stop| stop.keyid == KeyId::ZERO);
         }
-        // A request that lists no stops would clear the targets' halts and backoffs instead.
+        // Submit nothing then: a request without stops means "clear the targets' halts and backoffs".
         if stops.stops.values().all(Vec::is_empty) {
             output.human_line("nothing to resume: no target has a stop from a recovery")?;
             return Ok(ExitCode::Done);

@@ -103,6 +103,7 @@ pub(crate) async fn run(
     let mut code = ExitCode::Done;
     let total = items.len();
     for (index, item) in items.into_iter().enumerate() {
+        // `is_asking` is cleared when the operator types `quit`.
         let has_quit = is_interactive && !review.is_asking;
         let is_list_full = is_human && !is_interactive && index == MAX_LISTED;
         if has_quit || is_list_full {
@@ -218,7 +219,8 @@ impl ReviewRun {
         super::proposal::decide(session, status, action, output).await
     }
 
-    /// Asks the operator for one of `words`. Returns it with the session that signs, or `None` to sign nothing.
+    /// Asks the operator for one of `words`, and returns it with the session that signs. Returns `None` if
+    /// the operator skips the item or quits, or if the review is not interactive.
     async fn ask(
         &mut self,
         words: &[&'static str],

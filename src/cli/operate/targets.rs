@@ -113,7 +113,8 @@ pub(crate) struct EngineConnectionArgs {
     pub(crate) login: EngineLoginArgs,
 }
 
-/// Runs `quorate targets discover`. The file is unchanged if it fails.
+/// Runs `quorate targets discover`: lists the engine's objects, and prints which targets the policy file
+/// would gain and lose. Only `--write` saves the result. The file is unchanged if it fails.
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(flags) = arguments.command;
     if flags.namespace.is_some() && flags.engine != EngineKind::Kubernetes {
@@ -148,6 +149,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
         let proposal =
             scope.propose(&listing, source, &flags.owner_and_agent_toml()).map_err(Failure::config_error)?;
         output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
+        // If more targets of a kind vanish than remain, the URL or the login is probably wrong.
         removes_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {

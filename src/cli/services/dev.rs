@@ -164,6 +164,7 @@ async fn run_cluster(
     };
 
     let mut printer = show::DevEventPrinter::new(output, events);
+    // `show` sets this to the cluster's addresses once it has started.
     let mut ready = None;
     // If the reader of our output closes the pipe, shut down as for Ctrl-C.
     let mut output_error = None;

@@ -113,9 +113,10 @@ const MAX_AGE_LIMIT_SECONDS: u64 = 7 * 24 * 3_600;
 
 /// Parses `[NAME=]URL`. The name defaults to the URL's host and port.
 fn parse_replica(text: &str) -> anyhow::Result<RelayDestination> {
+    const MAX_NAME_BYTES: usize = 64;
     let is_name = |name: &str| {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        !name.is_empty() && name.len() <= 64 && name.chars().all(allowed)
+        !name.is_empty() && name.len() <= MAX_NAME_BYTES && name.chars().all(allowed)
     };
     // An `=` after the scheme belongs to the URL's query.
     if let Some((name, url)) = text.split_once('=')
@@ -129,9 +130,11 @@ fn parse_replica(text: &str) -> anyhow::Result<RelayDestination> {
         return Ok(RelayDestination { name: name.to_owned(), address: parse_ingest_url(url)? });
     }
     let address = parse_ingest_url(text)?;
-    // The name appears in metrics and in the queue's files.
-    let (public, _) = quorate_runtime::http::client::split_login(&address);
-    let name = public.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(&public);
+    // The name appears in metrics and in the queue's files, so it must not contain a login.
+    let (public_url, _login) = quorate_runtime::http::client::split_login(&address);
+    let after_scheme = public_url.split("://").nth(1);
+    let host_and_port = after_scheme.and_then(|rest| rest.split('/').next());
+    let name = host_and_port.unwrap_or(&public_url);
     Ok(RelayDestination { name: name.to_owned(), address })
 }
 

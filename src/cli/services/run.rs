@@ -41,14 +41,17 @@ pub struct RunArgs {
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;
+    // The file's paging settings are kept unchanged, for the comparison after a reload request.
     let on_call_in_file =
         OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
     let mut on_call = on_call_in_file.clone();
     on_call.page_after = arguments.page_after.unwrap_or(on_call_in_file.page_after);
-    // A replica that has left the committee may still have to hand over, so that error is handled later.
+    // A replica that has left the committee must still hand over its last epoch's final record to the next
+    // committee. So that error is kept until logging has started, while any other one ends the process now.
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
-        other => Ok(other.map_err(replica_failure)?),
+        Err(error) => return Err(replica_failure(error)),
+        Ok(participation) => Ok(participation),
     };
     let telemetry = telemetry::init(&telemetry::TelemetryConfig {
         log_format: config.log,

@@ -147,8 +147,9 @@ impl WatchArgs {
         })
     }
 
-    /// Returns where the watcher posts its gauges, and which replica it queries. Under `quorate up`, both
-    /// default to the replica that runs beside it.
+    /// Returns where the watcher posts its gauges, and which replica it queries. `quorate up` passes its
+    /// replica's file as `--beside`. Both then default to that replica, and the watcher writes a report into
+    /// its data directory.
     fn link_to_cluster(&self, file: &WatchFile) -> Result<ClusterLinks, Failure> {
         let mut metrics_to = self.metrics_to.clone().or(file.metrics_to.clone());
         let mut replica = file.replica.clone();
@@ -157,8 +158,10 @@ impl WatchArgs {
             let flags = ReplicaFlags { config: Some(path.clone()), ..ReplicaFlags::default() };
             let config = ReplicaConfig::resolve(flags).map_err(Failure::config_error)?;
             // With TLS, the URL needs the name in the certificate, which only `--metrics-to` can provide.
-            let plain_url = config.entrance.tls.is_none().then(|| format!("http://{}", config.http));
-            replica = replica.or(plain_url).or(metrics_to.clone());
+            let has_tls = config.entrance.tls.is_some();
+            let local_url =
+                if has_tls { metrics_to.clone() } else { Some(format!("http://{}", config.http)) };
+            replica = replica.or(local_url);
             metrics_to = metrics_to.or(replica.clone());
             std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
             report_file = Some(config.data_dir.join(REPORT_FILE));

@@ -257,11 +257,14 @@ fn check_replica_config(path: &Path) -> ConfigCheckReport {
     }
 
     let mut notes = Vec::new();
-    match quorate_replica::database_address(&config) {
-        Some(address) if address.lacks_ca_file => warnings.extend(address.warnings),
-        // Hosting providers put these settings in their URLs, and the replica starts with them, so `--strict` accepts them.
-        Some(address) => notes = address.warnings,
-        None => {}
+    if let Some(address) = quorate_replica::database_address(&config) {
+        // Only a missing CA file fails `--strict`. The other messages are about settings that hosting
+        // providers put in their URLs, and the replica starts with those.
+        if address.lacks_ca_file {
+            warnings.extend(address.warnings);
+        } else {
+            notes = address.warnings;
+        }
     }
     ConfigCheckReport::new(path, "replica", notes, warnings)
 }
@@ -300,6 +303,7 @@ impl fmt::Display for ConfigCheckReport {
         if *kind == "policy" {
             write!(f, "; targets: {targets}, policies: {policies}")?;
         }
+        // `notes` has all messages, including the warnings.
         for note in notes {
             write!(f, "\n  {}: {note}", if warnings.contains(note) { "warning" } else { "note" })?;
         }

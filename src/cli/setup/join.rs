@@ -68,7 +68,10 @@ pub struct JoinArgs {
     http: Option<SocketAddr>,
 }
 
-/// Writes the replica's files to its directory.
+const DEFAULT_HTTP_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8100);
+
+/// Writes the roots, the genesis and `replica.toml` to the replica's directory. An existing `replica.toml`
+/// provides the addresses that the flags omit.
 pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = read_root(&arguments.root)?;
     let JoinInputs { next, peers, genesis } =
@@ -93,18 +96,10 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
         Failure::refusal_error(error).with_hint("use the key that was added to the draft")
     })?;
 
-    // An existing replica.toml provides the addresses that the flags omit.
     let config = arguments.dir.join("replica.toml");
     let existing: Table =
         text_file::read(&config).ok().and_then(|text| toml::from_str(&text).ok()).unwrap_or_default();
-    let existing_address = |key: &str| existing.get(key)?.as_str()?.parse::<SocketAddr>().ok();
-    let address = &peers[usize::from(index.as_u16())];
-    // A replica that has moved cannot listen on its old address.
-    let old_peers = existing.get("peers").and_then(Value::as_array);
-    let has_moved = old_peers.is_some_and(|old| !old.contains(&Value::from(address.as_str())));
-    let old_listen = if has_moved { None } else { existing_address("listen") };
-    let listen = arguments.listen.or(old_listen);
-    let http = arguments.http.or(existing_address("http"));
+    let peer_address = &peers[usize::from(index.as_u16())];
 
     if let Some(next) = &next {
         write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
@@ -114,9 +109,12 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let file = ReplicaFile {
         cluster: "", // The root and the genesis are in the replica's own directory.
         next_root: next.is_some(),
-        listen: listen.unwrap_or_else(|| bind_address(address)),
+        listen: arguments
+            .listen
+            .or(previous_listen_address(&existing, peer_address))
+            .unwrap_or_else(|| bind_address(peer_address)),
         peers: &peers,
-        http: http.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 8100))),
+        http: arguments.http.or(read_address(&existing, "http")).unwrap_or(DEFAULT_HTTP_ADDRESS),
         database_url_file: None,
     };
     if config.exists() {
@@ -131,6 +129,18 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
         team: TeamDirectory::find(Some(&arguments.dir)).ok(),
     })?;
     Ok(ExitCode::Done)
+}
+
+fn read_address(config: &Table, key: &str) -> Option<SocketAddr> {
+    config.get(key)?.as_str()?.parse().ok()
+}
+
+/// Returns the `listen` address of an existing configuration. Returns `None` if it has none, or if the
+/// replica has moved, so that the old list of peers lacks its `peer_address`.
+fn previous_listen_address(existing: &Table, peer_address: &str) -> Option<SocketAddr> {
+    let old_peers = existing.get("peers").and_then(Value::as_array);
+    let has_moved = old_peers.is_some_and(|old| !old.contains(&Value::from(peer_address)));
+    if has_moved { None } else { read_address(existing, "listen") }
 }
 
 /// Sets the membership and the addresses in an existing `replica.toml`, and keeps its other settings.

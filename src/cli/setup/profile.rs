@@ -83,9 +83,10 @@ fn create(
 ) -> Result<(), Failure> {
     let usage = |what: &'static str| Failure::usage_error(anyhow::anyhow!(what));
     let root = read_root(access.root.as_deref().ok_or_else(|| usage("a profile needs --root"))?)?;
-    if path.exists()
-        && !read_root(path).is_ok_and(|old| old.committee().cluster() == root.committee().cluster())
-    {
+    // A profile contains its root, so it can be read as one.
+    let is_of_this_cluster =
+        || read_root(path).is_ok_and(|old| old.committee().cluster() == root.committee().cluster());
+    if path.exists() && !is_of_this_cluster() {
         let error = anyhow::anyhow!("{} exists, and is not a profile of this cluster", path.display());
         return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
     }

@@ -92,7 +92,8 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
     let BackupArgs { file, directory, config, data_dir, key_file, database_url_file, database_url } =
         arguments;
     let mut flags = ReplicaFlags { config, data_dir, key_file, ..ReplicaFlags::default() };
-    // These two may come from the environment. `quorate up` ignores them, so a team's backup must too.
+    // The database's URL may come from the environment. `quorate up` ignores it, so it applies only to a
+    // plain replica, which `--config` selects.
     if flags.config.is_some() {
         flags.database_url_file = database_url_file;
         flags.database_url = database_url;
@@ -156,6 +157,7 @@ pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Re
         "every stop, suspension, revocation and change of policies or members after the backup is gone; repeat them before \
          you resume. If other replicas have joined since then, delete this directory and replace the key instead",
     )?;
+    // A second restore of this archive needs the file that records the new root.
     match restored.record {
         Ok(file) => output.human_line(format_args!("keep {} with the archive, in case you restore it again", file.display()))?,
         Err(error) => output.warn(format_args!(

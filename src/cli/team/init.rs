@@ -75,7 +75,38 @@ struct ConnectionFlags {
     header_file: Option<PathBuf>,
 }
 
+impl TeamFlags {
+    /// Returns the settings of the team's watcher, or `None` if it gets none. `watch_file` is the file of an
+    /// existing watcher that the team takes over, and `watched` is the starter's engine in that file.
+    fn watcher_setup(
+        &self,
+        starter: Starter,
+        watch_file: Option<&WatchFile>,
+        watched: Option<&EngineSettings>,
+    ) -> Option<WatcherSetup> {
+        let can_read_pipelines = watch_file.is_some() || self.access.reaches_pipelines(starter);
+        if self.pushed_metrics || !can_read_pipelines {
+            return None;
+        }
+        let engine = match watched {
+            Some(watched) => watched.name.to_string(),
+            None => <&str>::from(starter).to_owned(),
+        };
+        let existing_state_dir = watch_file
+            .and_then(|file| file.state_dir.clone().or_else(default_state_dir))
+            .filter(|path| path.exists());
+        Some(WatcherSetup {
+            engine,
+            file: self.config.clone(),
+            state_dir: self.state_dir.clone().or(existing_state_dir),
+        })
+    }
+}
+
 /// Creates a team's directory for one engine, checks the engine's login, and prints the next steps.
+///
+/// `starter` selects the engine and its initial policies. Those that read the gauges of the team's watcher
+/// (`quorate watch`) are called remedies.
 pub(crate) async fn run(
     starter: Starter,
     flags: &TeamFlags,
@@ -83,6 +114,7 @@ pub(crate) async fn run(
     base_port: u16,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
+    // A team uses three consecutive ports: for peers, for the API, and for telemetry.
     let last_port =
         base_port.checked_add(2).ok_or_else(|| Failure::usage_error(anyhow!("--base-port is too high")))?;
     let watch_file =
@@ -95,15 +127,8 @@ pub(crate) async fn run(
         }
         Some(_) | None => flags.access.engine_access(starter)?,
     };
-    let has_watcher =
-        !flags.pushed_metrics && (watch_file.is_some() || flags.access.reaches_pipelines(starter));
-    let state_dir_in_file =
-        watch_file.as_ref().and_then(|watch_file| watch_file.state_dir.clone().or_else(default_state_dir));
-    let watcher = has_watcher.then(|| WatcherSetup {
-        engine: watched.map_or_else(|| <&str>::from(starter).to_owned(), |watched| watched.name.to_string()),
-        file: flags.config.clone(),
-        state_dir: flags.state_dir.clone().or(state_dir_in_file.filter(|path| path.exists())),
-    });
+    let watcher = flags.watcher_setup(starter, watch_file.as_ref(), watched);
+    let has_watcher = watcher.is_some();
     let settings = TeamSettings {
         starter,
         engine,
@@ -194,10 +219,12 @@ async fn warn_of_obstacles(
     let member_count = |pattern: &Pattern| {
         genesis.present_targets().filter(|(_, target)| target.pattern() == Some(pattern.name())).count()
     };
-    for pattern in
-        genesis.patterns().iter().filter(|pattern| member_count(pattern) >= pattern.max_members as usize)
-    {
-        let objects = Box::pin(list_objects(team, genesis)).await.ok().flatten().unwrap_or_default();
+    for pattern in genesis.patterns() {
+        if member_count(pattern) < pattern.max_members as usize {
+            continue;
+        }
+        // If the engine cannot list its objects, there is nothing to warn about.
+        let Ok(Some(objects)) = Box::pin(list_objects(team, genesis)).await else { continue };
         let covers = pattern.names.target_matcher();
         let count = objects.iter().filter(|id| covers(id)).count();
         if count > member_count(pattern) {
@@ -213,10 +240,11 @@ async fn warn_of_obstacles(
 /// Returns the one engine in a watcher's file that has the starter's type.
 fn find_engine(file: &WatchFile, starter: Starter) -> Result<&EngineSettings, Failure> {
     let kind = <&str>::from(starter);
-    let mut engines = file.engines.iter().filter(|engine| <&str>::from(engine.source.engine) == kind);
-    match (engines.next(), engines.next()) {
-        (Some(engine), None) => Ok(engine),
-        (None | Some(_), _) => Err(Failure::config_error(anyhow!(
+    let engines =
+        Vec::from_iter(file.engines.iter().filter(|engine| <&str>::from(engine.source.engine) == kind));
+    match engines[..] {
+        [only] => Ok(only),
+        _ => Err(Failure::config_error(anyhow!(
             "the watcher's file must have exactly one [[engine]] of the type {kind}, on which the policies will act"
         ))
         .with_hint("add any others to the team's watch.toml afterwards")),
@@ -258,8 +286,7 @@ impl ConnectionFlags {
         self.url.is_some() || (names_cluster && is_in_cluster)
     }
 
-    /// Checks that the flags fit the starter's engine, and returns how to reach it. The starters with
-    /// remedies are those whose engine is reached by URL.
+    /// Checks that the flags fit the starter's engine, and returns how to reach it.
     fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
         // The login is taken out of the URL below, which is safe only if it is clear where the login ends.
         if let Some(url) = self.url.as_ref().filter(|url| url.contains('@')) {
@@ -269,23 +296,24 @@ impl ConnectionFlags {
         let has_login = secret.is_some()
             || self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));
         let has_secret = has_login || self.header_file.is_some();
+        let allows_http = self.login.in_clear;
         let names_cluster =
             self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
+        // Airflow, Prefect and Dagster, whose starters have remedies, are reached only by URL.
+        let needs_url = starter.has_remedies();
         let usage = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
         match (starter, &self.url) {
             (Starter::Argo | Starter::Kubernetes, Some(_)) => {
                 usage("this engine takes no --url, because it is reached through --kubeconfig")
             }
-            (_, None) if starter.has_remedies() => {
-                usage("this engine needs --url, or a watcher's file as --config")
-            }
-            _ if starter.has_remedies() && names_cluster => usage(
+            (_, None) if needs_url => usage("this engine needs --url, or a watcher's file as --config"),
+            _ if needs_url && names_cluster => usage(
                 "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
             ),
             (Starter::Airflow, _) if !has_login => {
                 usage("Airflow needs a login: --user with --password-file, or --engine-token-file")
             }
-            (_, Some(url)) if has_secret && !self.login.in_clear && !is_confidential(url) => usage(
+            (_, Some(url)) if has_secret && !allows_http && !is_confidential(url) => usage(
                 "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
             ),
             (_, url) => Ok(EngineAccess {
@@ -295,7 +323,7 @@ impl ConnectionFlags {
                 ca_file: self.login.engine_ca.clone(),
                 header_file: self.header_file.clone(),
                 namespace: self.namespace.clone(),
-                allows_http: self.login.in_clear,
+                allows_http,
                 kubeconfig: self.kubeconfig.clone(),
                 kube_context: self.kube_context.clone(),
             }

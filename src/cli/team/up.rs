@@ -63,14 +63,17 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     let config = directory.replica_config()?;
     let needs_credentials = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
-    if needs_credentials && arguments.metrics_to.is_none() && needs_polling(&directory) {
+    // Without `--metrics-to`, metrics are posted to the replica over plain HTTP and without a token.
+    let would_refuse_metrics = needs_credentials && arguments.metrics_to.is_none();
+    if would_refuse_metrics && needs_polling(&directory) {
         let error = anyhow::anyhow!(
             "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
         );
         return Err(Failure::config_error(error)
             .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
     }
-    if needs_credentials && arguments.metrics_to.is_none() && directory.watch_config().is_some() {
+    // The watcher still pages, but the policies that act on its gauges (the remedies) get no data.
+    if would_refuse_metrics && directory.watch_config().is_some() {
         output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
     }
 

@@ -244,18 +244,18 @@ fn suggest(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
 fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<DetectorSuggestion, Failure> {
     const SECONDS_PER_DAY: f64 = 86_400.0;
     let mut detector = build_detector(wanted)?;
-    let mut was_found = false;
+    let mut was_firing = false;
     let mut alarms_at_ms = Vec::new();
     for sample in samples {
-        let is_found = detector.observe(*sample).finding.is_some();
-        if is_found && !was_found {
+        let is_firing = detector.observe(*sample).finding.is_some();
+        if is_firing && !was_firing {
             alarms_at_ms.push(sample.at);
         }
-        was_found = is_found;
+        was_firing = is_firing;
     }
-    let span =
+    let recording_ms =
         samples.first().zip(samples.last()).map_or(0, |(first, last)| last.at.since(first.at).as_millis());
-    let days = std::time::Duration::from_millis(span).as_secs_f64() / SECONDS_PER_DAY;
+    let days = std::time::Duration::from_millis(recording_ms).as_secs_f64() / SECONDS_PER_DAY;
     let alarms = u32::try_from(alarms_at_ms.len()).unwrap_or(u32::MAX);
     let alarms_a_day = if days > 0.0 { f64::from(alarms) / days } else { 0.0 };
     Ok(DetectorSuggestion {

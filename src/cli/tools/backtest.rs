@@ -185,7 +185,8 @@ fn parse_millis_as_micros(number: &str) -> Option<u64> {
     format!("{whole}{fraction:0<3}").parse().ok()
 }
 
-/// Runs `quorate backtest` on recorded metrics, on the built-in queue, or on a plant in a child process.
+/// Runs `quorate backtest` on recorded metrics, or against a plant, which is a simulated system that reacts
+/// to the plans. The plant is the built-in queue, or a command that runs as a child process.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
         let report = arguments.report.as_deref();
@@ -221,11 +222,20 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    run_and_print(arguments, &genesis, arguments.start_time(None), settings, &mut plant, output)?;
+    let no_recorded_start = None;
+    run_and_print(
+        arguments,
+        &genesis,
+        arguments.start_time(no_recorded_start),
+        settings,
+        &mut plant,
+        output,
+    )?;
     Ok(ExitCode::Done)
 }
 
-/// Runs the control loop. Prints each plan when it is logged, and the outcome even if the plant fails.
+/// Runs the control loop against a simulated system (the plant), and returns its result. Prints each finding,
+/// veto and logged plan as it occurs, and the outcome even if the plant fails.
 fn run_and_print(
     arguments: &BacktestArgs,
     genesis: &Genesis,
@@ -235,9 +245,11 @@ fn run_and_print(
     output: CliOutput,
 ) -> Result<BacktestResult, Failure> {
     output.human_line(format_args!("the run starts on {}", format_weekday_and_date(start)))?;
-    for (name, _) in
-        genesis.governance.calendars.iter().filter(|(_, calendar)| calendar.contains(start).is_none())
-    {
+    for (name, calendar) in &genesis.governance.calendars {
+        let has_known_offset = calendar.contains(start).is_some();
+        if has_known_offset {
+            continue;
+        }
         output.warn(format_args!(
             "the time zone of calendar {name} has no offset for that date, so its freezes apply at all times; choose \
              another date with --start"
@@ -247,6 +259,7 @@ fn run_and_print(
     let mut print_result = Ok(());
     let mut observer = RunObserver::default();
     let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
+    // `after` is the simulated time since the start.
     let mut on_detail = |detail: BacktestDetail<'_>| match detail {
         // The callback cannot stop the run, so the first output error is kept until the end.
         _ if print_result.is_err() => {}
@@ -304,6 +317,7 @@ fn run_queue(
         ..settings
     };
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
+    // The comparison needs a plant in its initial state, so the run below uses a copy.
     let unused_plant = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     // An export interval of zero means every step.
     let mut plant = unused_plant.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
@@ -383,6 +397,7 @@ fn read_jobs(flags: &QueueFlags) -> Result<(Arc<[WorkloadJob]>, Option<UnixMilli
     if flags.job_time.is_empty() {
         return Err(Failure::usage_error(anyhow!("--plant queue needs --job-time: how long a job takes")));
     }
+    // A job takes a fixed time, plus a time for each unit in the named columns of its row.
     let mut work = JobDurationModel::default();
     for time in &flags.job_time {
         match &time.column {

@@ -54,7 +54,9 @@ pub struct HazardsArgs {
     report: Option<PathBuf>,
 }
 
-/// Runs `quorate hazards`.
+/// Finds hazards in recorded OpenLineage events, and prints them with the flaws of the input, such as events
+/// that had to be skipped. With `--check`, the result is degraded if there is a hazard, or a flaw that could
+/// hide one.
 pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut recording = LineageRecording::default();
     for input in &arguments.inputs {

@@ -38,7 +38,7 @@ pub struct InspectOtlpArgs {
     identity: bool,
 }
 
-/// Runs `quorate inspect-otlp`.
+/// Prints the totals of each series in a recording of OTLP requests, and what a replica would reject.
 pub fn run(arguments: &InspectOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let requests = recording::read(&arguments.recording).map_err(Failure::operation_error)?;
     let totals = totals::totals(&requests);

@@ -144,21 +144,22 @@ pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCod
         let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
         return Err(Failure::operation_error(error));
     };
-    let started = wall_clock().as_millis().saturating_mul(1_000_000);
+    let nanos_per_milli = 1_000_000;
+    let started = wall_clock().as_millis().saturating_mul(nanos_per_milli);
     let replay = OtlpReplayer {
         client,
         to,
         shift: TimeShift { first, started, speed },
         clock: Stopwatch::start(),
         summary: ReplaySummary::default(),
-        unanswered: 0,
+        unanswered_in_a_row: 0,
     };
     let summary = replay.send_all(requests, output).await?;
     output.event(&summary)?;
-    Ok(match (summary.accepted_count(), summary.requests) {
-        (taken, requests) if taken == requests => ExitCode::Done,
-        (0, _) => ExitCode::Failed,
-        (_, _) => ExitCode::Degraded,
+    Ok(match summary.accepted_count() {
+        accepted if accepted == summary.requests => ExitCode::Done,
+        0 => ExitCode::Failed,
+        _ => ExitCode::Degraded,
     })
 }
 
@@ -168,7 +169,7 @@ struct OtlpReplayer {
     shift: TimeShift,
     clock: Stopwatch,
     summary: ReplaySummary,
-    unanswered: u64,
+    unanswered_in_a_row: u64,
 }
 
 enum ReplayOutcome {
@@ -187,6 +188,7 @@ impl OtlpReplayer {
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut in_flight = JoinSet::new();
         let total = requests.len();
+        // `received_at_ms` counts from the start of the recording.
         let recording_length_ms = requests.last().map_or(0, |request| request.received_at_ms);
         let mut next_percent = 10;
         for (number, request) in requests.into_iter().enumerate() {
@@ -222,19 +224,20 @@ impl OtlpReplayer {
         Ok(self.summary)
     }
 
+    /// Counts one request's outcome. Fails if the first request, or too many in a row, got no response.
     fn record_outcome(&mut self, sent: ReplayOutcome) -> Result<(), Failure> {
         self.summary.requests += 1;
         match sent {
             ReplayOutcome::Answered(status) => {
-                self.unanswered = 0;
+                self.unanswered_in_a_row = 0;
                 *self.summary.answers.entry(status).or_default() += 1;
             }
             ReplayOutcome::Unanswered(error) => {
                 self.summary.unanswered += 1;
-                self.unanswered += 1;
+                self.unanswered_in_a_row += 1;
                 // Fail fast if the first request gets no response, because the endpoint is probably not
                 // running.
-                if self.summary.requests == 1 || self.unanswered >= MAX_UNANSWERED_REQUESTS {
+                if self.summary.requests == 1 || self.unanswered_in_a_row >= MAX_UNANSWERED_REQUESTS {
                     let next = "is `quorate dev`, a relay or a replica running at that address?";
                     return Err(Failure::operation_error(error).with_hint(next));
                 }

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use crate::{
     Failure,
-    common::{operator::ReplicaQueryArgs, runtime::run_async},
+    common::{connection::accept_any, operator::ReplicaQueryArgs, runtime::run_async},
     output::CliOutput,
 };
 use quorate_api::OutdatedAgents;
@@ -42,6 +42,11 @@ pub(super) async fn fetch_root_and_peers(
     Ok((root, around))
 }
 
+/// Returns whether the rules version `next` is newer than `in_force`. It counts as newer if that is unknown.
+pub(super) fn is_upgrade(in_force: Option<u32>, next: u32) -> bool {
+    in_force.is_none_or(|in_force| in_force < next)
+}
+
 /// Reads the current epoch from the replicas. If `draft_rules` is newer than the cluster's rules version, it
 /// also fetches the policies and the outdated agents, which the upgrade would affect.
 async fn fetch_current_epoch(
@@ -54,11 +59,12 @@ async fn fetch_current_epoch(
     let mut rules = root.root().rules;
     let mut policies = None;
     // The policies also state the rules version, which a cluster's first root does not record.
-    if rules.is_none() || rules < draft_rules {
+    if rules.is_none() || draft_rules.is_some_and(|draft| is_upgrade(rules, draft)) {
+        let ignore_progress = |_: &str, _: &_| {};
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client
             .with_extended_deadline(RULES_FETCH_TIMEOUT)
-            .await_policies(&root, |_| true, |_, _| {})
+            .await_policies(&root, accept_any, ignore_progress)
             .await
             .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
@@ -66,9 +72,10 @@ async fn fetch_current_epoch(
         let known_rules = rules.or(policies.as_ref().map(|genesis| genesis.rules.number()));
         rules = rules_or_lower_bound(known_rules, draft_rules, &root, output)?;
     }
-    let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
+
+    let needs_new_agents = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match draft_rules {
-        Some(draft_rules) if needs_upgrade(draft_rules) && rules < Some(draft_rules) => Some(
+        Some(draft_rules) if needs_new_agents(draft_rules) && is_upgrade(rules, draft_rules) => Some(
             client
                 .with_extended_deadline(RULES_FETCH_TIMEOUT)
                 .fetch_outdated_agents(&root, draft_rules)

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{
     committee::{CommitteeSummary, unseen_agents_warning},
-    current::CurrentEpoch,
+    current::{CurrentEpoch, is_upgrade},
 };
 use crate::{
     ExitCode, Failure,
@@ -49,6 +49,7 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 
 /// Prints what the draft in `file` would change, with warnings for the owners. Creates the draft from the
 /// current membership if the file does not exist.
+/// `unheard` lists the targets whose agent has not identified itself to any replica.
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
     let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated, policies } =
         current;
@@ -61,16 +62,16 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
         }
     };
 
-    // `root sign` works offline, so write the default rules version into the draft if it cannot be derived
-    // from the current root.
-    let default = Draft::default_rules_version(rules);
-    let offline_default = Draft::default_rules_version(root.root().known_rules());
-    if draft.rules_version().is_none() && default != offline_default {
-        draft.set_rules_version(default);
+    // A draft without a rules version gets a default, which depends on the version in force. `root sign`
+    // works offline and has only the root, so if it would choose another default, write ours into the draft.
+    let default_rules = Draft::default_rules_version(rules);
+    let offline_default_rules = Draft::default_rules_version(root.root().known_rules());
+    if draft.rules_version().is_none() && default_rules != offline_default_rules {
+        draft.set_rules_version(default_rules);
         draft.write(file).map_err(draft_failure)?;
     }
     let next = draft.build_next_root(&root).map_err(draft_failure)?;
-    check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::config_error)?;
+    check_rules(next.rules.unwrap_or(default_rules), rules).map_err(Failure::config_error)?;
 
     let mut warnings = Vec::new();
     if let Some(reason) = predict_rejection_reason(&root, &next) {
@@ -94,7 +95,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
 
 /// Returns how the next root's rules change the behaviour of the policies in force.
 fn policy_warnings(policies: Option<&Genesis>, in_force: Option<u32>, next: &Root) -> Vec<String> {
-    let newer_rules = next.rules.filter(|next| Some(*next) > in_force).and_then(Rules::from_number);
+    let newer_rules =
+        next.rules.filter(|version| is_upgrade(in_force, *version)).and_then(Rules::from_number);
     match (policies, newer_rules) {
         (Some(policies), Some(next)) => describe_rules_differences(policies, next),
         // The rules change, but the policies were not fetched, as with `--after`.
@@ -209,12 +211,13 @@ impl RootProposal {
         }
         let newest = Rules::NEWEST.number();
         // `--rules` cannot be combined with `--standby`, so no upgrade is suggested for a standby root.
-        let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
+        let newer_rules = (!next.standby && is_upgrade(next.rules, newest)).then_some(newest);
         if next.standby {
             let note = "standby root (signed in advance): takes effect only when the cluster-wide threat level \
             recommends the consensus protocol that this root specifies";
             changes.push(note.to_owned());
         }
+        // A recovery root continues from this height, after its predecessor has lost its quorum.
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let file = file.display().to_string();
         let unheard = Vec::new();

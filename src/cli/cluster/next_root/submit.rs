@@ -39,6 +39,7 @@ pub(super) async fn submit(
     };
 
     let mut refusals = RefusalBuffer::new(output);
+    // On success, this is the number of replicas that serve the new root.
     let served_by = if force {
         client.force_root(&root, &next, refusals.buffering_callback()).await
     } else {

@@ -9,8 +9,11 @@ use std::{
 };
 
 use super::report::Report;
-use crate::{Failure, common::connection::ClusterFlags};
-use quorate_api::status::{ServiceLevel, StatusSnapshot, StoreState, TargetStatus};
+use crate::{
+    Failure,
+    common::connection::{ClusterFlags, accept_any},
+};
+use quorate_api::status::{ServiceLevel, StatusSnapshot, StoreState};
 use quorate_client::{
     OperatorClient, access::Connection, files::read_root, health::Health, served_genesis,
     status::fetch_all_statuses,
@@ -69,33 +72,35 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
 /// Reports as passed each area that the replicas can assess, and in which they list no problem.
 fn pass_areas_without_problems(statuses: &[&StatusSnapshot], health: &Health, report: &mut Report) {
     for area in [Area::Database, Area::Links, Area::Telemetry, Area::Agents, Area::Policies, Area::Expiry] {
-        // While nothing new is certified, the replicas have no current data on these areas.
-        if health.level == ServiceLevel::Holding
-            && matches!(area, Area::Telemetry | Area::Agents | Area::Policies)
-        {
-            continue;
-        }
-        // A link that fails in one direction is seen by only one replica, so it is listed as unconfirmed.
-        if area == Area::Links && statuses.iter().flat_map(|status| &status.peers).any(|peer| !peer.connected)
-        {
+        // The cluster is holding while nothing new is certified. It then has no current data on these areas.
+        let lacks_current_data = health.level == ServiceLevel::Holding
+            && matches!(area, Area::Telemetry | Area::Agents | Area::Policies);
+        // A link that fails in one direction is seen by only one replica, too few for a confirmed problem.
+        let has_broken_link = area == Area::Links
+            && statuses.iter().flat_map(|status| &status.peers).any(|peer| !peer.connected);
+        if lacks_current_data || has_broken_link {
             continue;
         }
         // A problem that follows from another is printed under its cause's area. Its own area may therefore
         // have no result yet, and must still not pass.
-        if health.iter().all(|problem| problem.kind.area() != area || problem.severity == Severity::Note) {
+        let has_problem =
+            health.iter().any(|problem| problem.kind.area() == area && problem.severity != Severity::Note);
+        if !has_problem {
             report.otherwise_pass(area.into(), "the replicas list no problem");
         }
     }
 }
 
-/// Adds one result for each cause that the replicas list. It fails if it reduces the service level, and a
-/// mere note passes.
+/// Adds one result for each root cause among the replicas' problems: a failure if the cause or one of its
+/// consequences reduces the service level, a warning for a warning, and otherwise a pass.
 fn report_problems(health: &Health, report: &mut Report) {
     for line in health.lines(wall_clock()) {
         let cause = line.cause();
         let details = line.details.iter().take(MAX_DETAILS).map(|detail| format!("; {detail}"));
         let text = format!("{}{}", line.headline, String::from_iter(details));
-        if line.problems.iter().any(|problem| problem.level() > ServiceLevel::Full) {
+        // The levels are ordered from best to worst.
+        let reduces_service = line.problems.iter().any(|problem| problem.level() > ServiceLevel::Full);
+        if reduces_service {
             report.fail(cause.kind.area().into(), text, &line.next);
         } else if line.severity == Severity::Warning {
             report.warn(cause.kind.area().into(), text, &line.next);
@@ -135,34 +140,43 @@ fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &
 /// Looks for signs of an unfinished setup or upgrade: replicas without a database, targets whose agent has
 /// never connected, and mixed versions.
 fn check_setup(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
+    check_databases(statuses, report);
+    check_agents_have_connected(statuses, genesis, report);
+    check_versions(statuses, report);
+}
+
+fn check_databases(statuses: &[&StatusSnapshot], report: &mut Report) {
     let without_database = statuses.iter().filter(|status| status.store.state == StoreState::Absent);
     let names = format_truncated_names(without_database.map(|status| &status.replica));
     if !names.is_empty() {
         let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
         report.warn("database", format_args!("{names}: no database"), next);
     }
+}
 
-    // The replicas report a silent agent only after a minute, so a target without any agent is checked here.
-    // Stopped targets and those with a reported silence are already in the list of problems.
-    let is_accounted_for = |row: &&TargetStatus| {
-        row.agent_asked_ms.or(row.agent_silent_since_ms).is_some() || !row.stopped_by.is_empty()
-    };
-    let accounted_for: BTreeSet<_> = statuses
-        .iter()
-        .flat_map(|status| &status.targets)
-        .filter(is_accounted_for)
-        .map(|row| &row.target)
-        .collect();
+/// Reports a failure for the targets in act mode whose agent has never connected. The replicas themselves
+/// report a silent agent only after a minute.
+fn check_agents_have_connected(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
+    let mut accounted_for = BTreeSet::new();
+    for row in statuses.iter().flat_map(|status| &status.targets) {
+        let has_connected = row.agent_asked_ms.is_some();
+        let is_listed_as_problem = row.agent_silent_since_ms.is_some() || !row.stopped_by.is_empty();
+        if has_connected || is_listed_as_problem {
+            accounted_for.insert(&row.target);
+        }
+    }
     let acting =
         genesis.present_targets().map(|(_, target)| target).filter(|target| target.mode == PolicyMode::Act);
-    let names = format_truncated_names(
-        acting.map(|target| &target.id).filter(|target| !accounted_for.contains(target)),
-    );
+    let without_agent = acting.map(|target| &target.id).filter(|target| !accounted_for.contains(target));
+    let names = format_truncated_names(without_agent);
     if !names.is_empty() {
         let next = "start the agent, or run `quorate agent check` on its machine";
         report.fail("agents", format_args!("no agent has connected for {names} yet"), next);
     }
+}
 
+/// Warns about the replicas whose version differs from this program's.
+fn check_versions(statuses: &[&StatusSnapshot], report: &mut Report) {
     let own_version = env!("CARGO_PKG_VERSION");
     let other_version = |status: &StatusSnapshot| {
         if status.version == own_version { Vec::new() } else { vec![status.version.clone()] }
@@ -188,24 +202,27 @@ async fn fetch_configuration(
     connection: &Connection,
     client: &OperatorClient,
 ) -> Result<(VerifiedRoot, Genesis), Failure> {
+    let ignore_progress = |_: &str, _: &_| {};
     let roots = match (&connection.roots, &flags.access.root) {
         (Some(roots), _) => roots.clone(),
         (None, Some(path)) => client.fetch_root_chain(read_root(path)?).await,
         // No root is pinned, so the replicas' first root is the starting point.
         (None, None) => {
-            let first = client.fetch_first_root(|_, _| {}).await.map_err(Failure::operation_error)?;
+            let first = client.fetch_first_root(ignore_progress).await.map_err(Failure::operation_error)?;
             client.fetch_root_chain(first.root).await
         }
     };
     let root = VerifiedRoot::clone(roots.newest_root());
     // Each request gets a new deadline, because one replica that is down can use up the previous one.
-    let served = client.with_extended_deadline(TIMEOUT).await_policies(&root, |_| true, |_, _| {}).await;
+    let served =
+        client.with_extended_deadline(TIMEOUT).await_policies(&root, accept_any, ignore_progress).await;
     let signed = served_genesis(&served.map_err(Failure::operation_error)?)?;
     let genesis = client.with_extended_deadline(TIMEOUT).with_members(signed, &root).await;
     Ok((root, genesis.map_err(Failure::operation_error)?))
 }
 
-/// Returns a pair of replica names and text for each distinct text that `texts` gives.
+/// Groups the replicas by the texts that `texts` returns for their statuses. Returns one pair for each
+/// distinct text, such as `("r0, r2", "it belongs to another cluster")`.
 fn group(
     statuses: &[&StatusSnapshot],
     texts: impl Fn(&StatusSnapshot) -> Vec<String>,

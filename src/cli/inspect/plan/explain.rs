@@ -48,14 +48,16 @@ pub(super) fn run(
     let planned = loaded.bundle.replay();
     output.event(&CycleExplanation::new(&snapshot, findings, loaded.bundle.digest()))?;
 
-    // A plan refers to its policy by digest.
+    // A plan refers to its policy by digest. A plan from a proposal has the proposal's ID there instead.
     let policies = &snapshot.genesis.policies;
-    let index_by_digest: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
+    let index_by_digest: BTreeMap<Digest, usize> =
+        policies.iter().enumerate().map(|(index, policy)| (Digest::of_value(policy), index)).collect();
     let policy_index = |plan: &Plan| index_by_digest.get(&plan.policy).copied();
     // Each plan is paired with the name of its output event. Advice is a plan from shadow mode.
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
 
+    // By default, only the instances for the target of the plan that the user named are shown.
     let selected_plan = plans.clone().map(|(_, plan)| plan).find(|plan| is_selected(plan, loaded));
     let selected_policy = selected_plan.and_then(policy_index).map(|index| &policies[index]);
     let (hidden, omitted_counts) =
@@ -69,14 +71,14 @@ pub(super) fn run(
     let certified = loaded.certified.as_deref();
     let mut overridden_by = overridden_policies(&planned.report);
     for (event, plan) in plans {
+        // If several policies tried to change the target, the plan lists those that lost.
         let overridden = match policy_index(plan) {
             Some(index) if hidden.contains(&index) => continue,
             Some(index) => overridden_by.remove(&policies[index].name).unwrap_or_default(),
-            // A plan that comes from a proposal has no policy.
             None => Vec::new(),
         };
-        // Such a plan has its proposal's ID in place of a policy's digest.
-        for proposal in snapshot.restraints.proposals.due.iter().filter(|due| due.id == plan.policy) {
+        let due_proposals = &snapshot.restraints.proposals.due;
+        for proposal in due_proposals.iter().filter(|proposal| proposal.id == plan.policy) {
             let status = ProposalStatus { proposal: proposal.clone(), delay: None };
             output.event(&ProposalEvent { status: &status })?;
         }
@@ -148,21 +150,24 @@ struct CycleExplanation {
 }
 
 impl CycleExplanation {
-    /// Summarizes the cycle. A replica that may have missed samples of any source is listed as partial.
+    /// Summarizes the cycle: its window, the replicas that reported, and the findings that belong to no
+    /// policy. `evidence` is the digest of its evidence bundle.
     fn new(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
         let mut reporters = Vec::new();
         let mut partial = Vec::new();
-        for (index, missed) in snapshot.reporters.iter() {
-            if *missed == MissedSamples::Anything {
-                partial.push(index.to_string());
-            } else {
-                reporters.push(index.to_string());
+        let mut missed = Vec::new();
+        for (replica, missed_samples) in snapshot.reporters.iter() {
+            match missed_samples {
+                MissedSamples::Nothing => reporters.push(replica.to_string()),
+                // The report counts, except for these sources.
+                MissedSamples::Of(sources) => {
+                    reporters.push(replica.to_string());
+                    missed.push((replica.to_string(), sources.names()));
+                }
+                // Samples of any source may be missing, so the report does not count.
+                MissedSamples::Anything => partial.push(replica.to_string()),
             }
         }
-        let missed = snapshot.reporters.iter().filter_map(|(index, missed)| match missed {
-            MissedSamples::Of(sources) => Some((index.to_string(), sources.names())),
-            MissedSamples::Nothing | MissedSamples::Anything => None,
-        });
         Self {
             cycle: snapshot.cycle,
             window: snapshot.window,
@@ -176,7 +181,7 @@ impl CycleExplanation {
                 .collect(),
             reporters,
             partial,
-            missed: missed.collect(),
+            missed: missed.into_iter().collect(),
             evidence,
         }
     }
@@ -285,8 +290,9 @@ struct PlanExplanation {
 }
 
 impl PlanExplanation {
-    /// Explains a recomputed plan. `over` lists the policies that it overrode, and `certified` is the body of
-    /// the served plan to compare it with.
+    /// Explains a recomputed plan, and runs the plan checker on it. `event` is `plan`, or `advice` in shadow
+    /// mode. `over` lists the policies that it overrode, and `certified` is the body of a replica's plan to
+    /// compare it with.
     fn new(
         event: &'static str,
         plan: &Plan,
@@ -379,12 +385,13 @@ fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> Stri
             return describe(0, &policy.indicator);
         }
     };
-    let additional = policy.condition.additional_indicators();
-    let indicators = std::iter::once(&policy.indicator).chain(additional).enumerate();
-    let named = names.into_iter().zip(indicators);
-    let output: Vec<String> =
-        named.map(|(name, (input, indicator))| format!("{name} = {}", describe(input, indicator))).collect();
-    output.join("; ")
+    // The first input is the policy's own indicator, and the condition has the others.
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
+    let mut inputs = Vec::new();
+    for (input, (name, indicator)) in names.into_iter().zip(indicators).enumerate() {
+        inputs.push(format!("{name} = {}", describe(input, indicator)));
+    }
+    inputs.join("; ")
 }
 
 /// Describes whether each part of an expression holds: its comparisons, with their values, and the findings

@@ -35,15 +35,17 @@ pub(super) fn select_instances_to_omit(
     selected: Option<&Policy>,
 ) -> (BTreeSet<usize>, Vec<OmittedInstances>) {
     let pattern = pattern.or_else(|| selected.and_then(target_of));
+    // A policy is quiet if it has no finding.
     let is_quiet = |index: usize| matches!(report.policies[index].decision, PolicyDecision::Quiet { .. });
     let mut omitted = BTreeSet::new();
     let mut counts = Vec::new();
     for template in genesis.templates() {
         let mut left_out = 0;
         let mut quiet = 0;
-        for (index, target) in template.places.clone().zip(&template.targets) {
+        let policy_indices = template.places.clone();
+        for (index, target_index) in policy_indices.zip(&template.targets) {
             let is_shown = match pattern {
-                Some(pattern) => matches_glob(pattern, &genesis.targets[*target].id),
+                Some(pattern) => matches_glob(pattern, &genesis.targets[*target_index].id),
                 None => !is_quiet(index),
             };
             if !is_shown {

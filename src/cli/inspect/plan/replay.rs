@@ -16,11 +16,12 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
 
-/// Recomputes the cycle's plans, and prints those that the user selected, or all. If there is a certified
-/// plan, it fails unless the recomputed one has the same bytes.
+/// Recomputes a cycle's plans from its evidence bundle, including those of shadow mode (advice).
+///
+/// Given a certified plan, it prints the corresponding one, and fails unless their bytes are the same. Given
+/// only a name, it prints the plans that match. Otherwise it prints all.
 pub(super) fn run(loaded: &LoadedBundle, output: CliOutput) -> Result<ExitCode, Failure> {
     let planned = loaded.bundle.replay();
-    // The body of an advice is the plan that it proposes.
     let advised = planned.advice.values().map(Advice::plan);
     let plans = planned.plans.iter().chain(advised).map(|plan| (plan, plan.to_bytes()));
     let chosen: Vec<(&Plan, Vec<u8>)> = match (&loaded.certified, &loaded.name) {

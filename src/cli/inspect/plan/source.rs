@@ -51,7 +51,8 @@ impl FromStr for PlanName {
         // Abbreviated digests are printed with two trailing dots, which may be pasted with them.
         let digits = text.trim_end_matches("..");
         let is_hexadecimal = digits.chars().all(|digit| matches!(digit, '0'..='9' | 'a'..='f'));
-        if is_hexadecimal && (MIN_DIGEST_DIGITS..=64).contains(&digits.len()) {
+        let full_digest_digits = 64;
+        if is_hexadecimal && (MIN_DIGEST_DIGITS..=full_digest_digits).contains(&digits.len()) {
             Ok(Self::Digest(digits.to_owned()))
         } else {
             Err(InvalidPlanName)
@@ -154,7 +155,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     let plans = plans::fetch_recent_plans(&replica).await?;
     let advice = replica.fetch_shadow_plans().await?;
     let mut matching = Vec::new();
-    // The body of an advice is the plan that it proposes.
+    // Advice is a plan from shadow mode, and its body has the same form.
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
         let plan: Plan = from_strict_json(body).map_err(|error| {
@@ -165,23 +166,17 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
         }
     }
 
-    let (plan, body) = match matching.as_slice() {
-        [one] => one,
-        // All plans from one cycle share the same bundle.
-        [one @ (first, _), rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == first.evidence) => one,
-        [] => {
-            return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}")).with_hint(
-                "`quorate plan list` lists the plans, and `quorate why POLICY` shows why a policy made none",
-            ));
-        }
-        [..] => {
-            return Err(Failure::operation_error(anyhow::anyhow!(
-                "{url} serves {} plans {name}",
-                matching.len()
-            ))
-            .with_hint("give more digits of the digest"));
-        }
+    let Some((plan, body)) = matching.first() else {
+        return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}")).with_hint(
+            "`quorate plan list` lists the plans, and `quorate why POLICY` shows why a policy made none",
+        ));
     };
+    // Several matches are fine if they share a bundle, as all plans of one cycle do.
+    let is_ambiguous = matching.iter().any(|(other, _)| other.evidence != plan.evidence);
+    if is_ambiguous {
+        let error = anyhow::anyhow!("{url} serves {} plans {name}", matching.len());
+        return Err(Failure::operation_error(error).with_hint("give more digits of the digest"));
+    }
 
     let bytes = replica.fetch_bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {

@@ -29,10 +29,10 @@ impl fmt::Display for ProblemList<'_> {
                 let more = format_count(causes.len() - index, "more problem");
                 return writeln!(f, "{more}: run `quorate status -o jsonl` to list all of them");
             };
-            // Details must not push out the causes that follow.
-            let reserved = LINES_PER_CAUSE * (causes.len() - index - 1);
-            let detail_count =
-                cause.details.len().min(self.max_details).min(spare_lines.saturating_sub(reserved));
+            // Details are optional, and must not push out the causes that follow.
+            let later_causes = causes.len() - index - 1;
+            let lines_for_details = spare_lines.saturating_sub(LINES_PER_CAUSE * later_causes);
+            let detail_count = cause.details.len().min(self.max_details).min(lines_for_details);
             lines_left = spare_lines - detail_count;
             let mark = match cause.severity {
                 Severity::Page => "PAGE",

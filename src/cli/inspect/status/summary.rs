@@ -51,9 +51,12 @@ impl<'a> StatusSummary<'a> {
 
 impl fmt::Display for StatusSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut write_clipped = |line: String| match line.char_indices().nth(MAX_LINE_CHARS) {
-            Some(_) => writeln!(f, "{}...", String::from_iter(line.chars().take(MAX_LINE_CHARS - 3))),
-            None => writeln!(f, "{line}"),
+        let mut write_clipped = |line: String| {
+            if line.chars().count() <= MAX_LINE_CHARS {
+                return writeln!(f, "{line}");
+            }
+            let start = String::from_iter(line.chars().take(MAX_LINE_CHARS - "...".len()));
+            writeln!(f, "{start}...")
         };
         let health = Health::assess(self.lines);
         let list = ProblemList {

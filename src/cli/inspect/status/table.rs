@@ -21,12 +21,14 @@ use quorate_documents::head::Mode;
 use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Digest, UnixMillis, Utc};
+use quorate_types::{CycleNumber, Digest, UnixMillis, Utc};
 
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 
 const COLUMN_HEADINGS: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
+
+const SHORT_DIGEST_DIGITS: usize = 16;
 
 /// Returns a replica's cells, in the order of [`COLUMN_HEADINGS`]. A value that it does not have yet is `-`.
 fn replica_row(status: &StatusSnapshot) -> [String; 10] {
@@ -55,6 +57,7 @@ fn replica_row(status: &StatusSnapshot) -> [String; 10] {
 
 impl fmt::Display for StatusTable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const MAX_PROBLEM_LINES: usize = 5 * MAX_SECTION_LINES;
         let rows: Vec<_> = statuses(self.0).map(replica_row).collect();
         // If no replica responds, only their errors are shown.
         if !rows.is_empty() {
@@ -62,15 +65,16 @@ impl fmt::Display for StatusTable<'_> {
             let list = ProblemList {
                 health: &health,
                 now: wall_clock(),
-                max_lines: 5 * MAX_SECTION_LINES,
+                max_lines: MAX_PROBLEM_LINES,
                 max_details: MAX_SECTION_LINES,
             };
             write!(f, "{list}")?;
             write_table(f, &COLUMN_HEADINGS, rows.into_iter().map(Vec::from))?;
         }
-        for (url, error) in self.0.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)))
-        {
-            writeln!(f, "{url}: {error}")?;
+        for line in self.0 {
+            if let Err(error) = &line.response {
+                writeln!(f, "{}: {error}", line.url)?;
+            }
         }
         write_checkpoints(f, self.0)?;
         write_truncated(f, "findings", |f| write_findings(f, self.0))?;
@@ -94,9 +98,8 @@ fn write_truncated(
     part: impl Fn(&mut fmt::Formatter<'_>) -> fmt::Result,
 ) -> fmt::Result {
     let text = fmt::from_fn(part).to_string();
-    let mut lines = text.lines();
-    lines.by_ref().take(MAX_SECTION_LINES).try_for_each(|line| writeln!(f, "{line}"))?;
-    match lines.count() {
+    text.lines().take(MAX_SECTION_LINES).try_for_each(|line| writeln!(f, "{line}"))?;
+    match text.lines().skip(MAX_SECTION_LINES).count() {
         0 => Ok(()),
         more => writeln!(f, "{more} more {what}; `-o jsonl` lists them"),
     }
@@ -104,6 +107,7 @@ fn write_truncated(
 
 /// Writes the newest checkpoint of each replica, grouping replicas that have the same one.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    // The key is the checkpoint's height and the digest of its state.
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
     for status in statuses(lines) {
         if let Some(checkpoint) = status.checkpoint {
@@ -112,10 +116,9 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) 
         }
     }
     for ((height, state), replicas) in checkpoints {
-        let state = state.get(..16).unwrap_or(&state);
         writeln!(
             f,
-            "checkpoint at height {height} (state {state}){}",
+            "checkpoint at height {height} (state {state:.SHORT_DIGEST_DIGITS$}){}",
             format_replica_subset_suffix(&replicas, lines)
         )?;
     }
@@ -190,6 +193,7 @@ const MAX_SECTION_LINES: usize = 40;
 /// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
 /// target mean that a replica is lagging.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    // The key is the target's name, the cycle number of its newest plan, and its mode.
     let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
     for status in statuses(lines) {
         for target in &status.targets {
@@ -217,8 +221,9 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
     if targets.len() > MAX_SECTION_LINES {
-        // A stop of the whole fleet must not hide the plans that wait for approval.
-        targets.sort_by_key(|(_, (target, _))| target.awaits.is_none());
+        // Move the plans that wait for approval to the front, so that a stop of the whole fleet cannot hide
+        // them.
+        targets.sort_by_key(|(_, (target, _))| std::cmp::Reverse(target.awaits.is_some()));
         for ((_, _, mode), _) in targets.drain(MAX_SECTION_LINES..) {
             *unlisted.entry(mode).or_default() += 1;
         }
@@ -227,13 +232,12 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     for ((name, seq, _), (target, replicas)) in targets {
         let only = format_replica_subset_suffix(&replicas, lines);
         let mode = describe_target_mode(target);
-        if seq == 0 {
+        if target.seq == CycleNumber::ZERO {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
         }
         let digest = target.plan.to_string();
-        let digest = digest.get(..16).unwrap_or(&digest);
-        writeln!(f, "target {name}: plan {seq} ({digest}), {mode}{only}")?;
+        writeln!(f, "target {name}: plan {seq} ({digest:.SHORT_DIGEST_DIGITS$}), {mode}{only}")?;
     }
     unlisted.into_iter().try_for_each(|(mode, count)| {
         writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", mode_name(mode))
@@ -283,10 +287,12 @@ fn write_unready_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResu
 /// Writes what each replica has rejected from each source, whether or not a policy reads it.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     for replica_status in statuses(lines) {
-        for (source, excess) in
-            replica_status.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
-        {
-            writeln!(f, "{}: source {source} {excess}", replica_status.replica)?;
+        for status in &replica_status.sources {
+            if let Some(source) = &status.source
+                && let Some(excess) = status.over_quota
+            {
+                writeln!(f, "{}: source {source} {excess}", replica_status.replica)?;
+            }
         }
         for loss in replica_status.sources.iter().filter_map(SourceStatus::quota_loss) {
             writeln!(f, "{}: {loss}", replica_status.replica)?;
@@ -357,6 +363,7 @@ fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]
                 target.target
             )?;
         }
+        // Advice is a plan from shadow mode. `standing` is the one that the policy still proposes.
         for AdviceStatus { policy, standing, needless, regretted, unknown } in &target.advice {
             write!(f, "shadow-mode plans of {policy} for {}: ", target.target)?;
             if let Some(PendingAdviceStatus { seq, from, to, .. }) = standing {
@@ -378,8 +385,8 @@ fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusRes
         for RefusedStatus { document, stage, reason, count } in &status.refused {
             let document = document.replace('_', " ");
             let plural = if *count == 1 { "" } else { "s" };
-            let where_ = if stage == "api" { "at its API" } else { "after consensus" };
-            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", status.replica)?;
+            let refused_where = if stage == "api" { "at its API" } else { "after consensus" };
+            writeln!(f, "{} refused {count} {document}{plural} {refused_where}: {reason}", status.replica)?;
         }
     }
     Ok(())

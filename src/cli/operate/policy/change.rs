@@ -45,7 +45,8 @@ pub(super) async fn prepare_change(
     Ok((session, wanted))
 }
 
-/// Prints the change with its warnings, and signs it. A dangerous change needs `--force`.
+/// Prints the change with its warnings, and signs it. It needs `--force` if it leaves a source without a
+/// relay, enables a disabled proposer, or removes everything.
 pub(super) async fn apply(
     wanted: PolicyChange,
     arguments: &ApplyArguments,
@@ -99,11 +100,12 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
     let refuse = |why: &str| Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {why}"));
     let new = &wanted.genesis;
     let removals = wanted.count_removals();
-    let is_empty = new.declarations().next().is_none()
+    let is_file_empty = new.declarations().next().is_none()
         && new.present_targets().next().is_none()
         && new.patterns().is_empty();
+    // `beside` has the differences outside policies, such as those in targets.
     let mut differences = wanted.diff.policies.iter().chain(&wanted.diff.beside);
-    if is_empty && differences.any(|entry| entry.kind == DifferenceKind::Removed) {
+    if is_file_empty && differences.any(|entry| entry.kind == DifferenceKind::Removed) {
         return Err(refuse("the file has no policies and no targets")
             .with_hint("`quorate policy show` prints the active ones; to remove them all, add --force"));
     }
@@ -121,7 +123,12 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
         return Ok(output.warn(summary)?);
     }
 
-    let question = format!("{summary}; type yes to sign it: ");
+    let is_confirmed = ask_for_yes(format!("{summary}; type yes to sign it: ")).await?;
+    if is_confirmed { Ok(()) } else { Err(refuse("you did not confirm it")) }
+}
+
+/// Shows `question` on the terminal, and returns whether the answer is `yes`.
+async fn ask_for_yes(question: String) -> Result<bool, Failure> {
     // The output may go to a pipe, where nobody would see the question.
     let terminal = File::options().write(true).open("/dev/tty");
     if terminal.and_then(|mut terminal| terminal.write_all(question.as_bytes())).is_err() {
@@ -129,11 +136,7 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
     }
     let line =
         tokio::task::spawn_blocking(|| io::stdin().lines().next()).await.map_err(Failure::operation_error)?;
-    if line.and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes")) {
-        Ok(())
-    } else {
-        Err(refuse("you did not confirm it"))
-    }
+    Ok(line.and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes")))
 }
 
 pub(super) async fn report_unmatched_names(

@@ -4,7 +4,11 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, common::operator::ReplicaQueryArgs, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    common::{connection::accept_any, operator::ReplicaQueryArgs},
+    output::CliOutput,
+};
 use quorate_client::served_genesis;
 use quorate_documents::policy::{ActionKind, PolicyMode};
 
@@ -23,11 +27,12 @@ struct PolicyLine<'a> {
     width: usize,
 }
 
+/// Prints a table of the policies in force. A template gets one row, with the number of its instances.
 pub(super) async fn run(replicas: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let cluster = replicas.connect(output).await?;
-    let genesis = cluster.with_members(served_genesis(&cluster.await_policies(|_| true).await?)?).await?;
-    let width =
-        genesis.declarations().map(|(policy, _)| policy.name.len()).max().unwrap_or(0).max("POLICY".len());
+    let genesis = cluster.with_members(served_genesis(&cluster.await_policies(accept_any).await?)?).await?;
+    let longest_name = genesis.declarations().map(|(policy, _)| policy.name.len()).max().unwrap_or(0);
+    let width = longest_name.max("POLICY".len());
     output.human_line(format_args!("{:<width$}  {:<6}  {:<16}  TARGETS", "POLICY", "MODE", "ACTION"))?;
     let mut has_shadow = false;
     for (policy, instances) in genesis.declarations() {
@@ -69,6 +74,7 @@ const fn describe(change: ActionKind) -> &'static str {
 impl fmt::Display for PolicyLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, mode, action, pages, target, instances, width } = self;
+        // Only a policy with an action has a mode.
         let action = match (mode, pages) {
             (None, true) => "page".to_owned(),
             (Some(_), true) => format!("{action}, and page"),

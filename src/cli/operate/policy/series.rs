@@ -16,7 +16,7 @@ use crate::{Failure, common::connection::AccessFlags, output::CliOutput};
 use quorate_analyze::series::DetectionMethod;
 use quorate_api::{SeriesList, ServedHistogram, ServedSeries};
 use quorate_client::served_genesis;
-use quorate_config::unmatched::KnownObjects;
+use quorate_config::unmatched::{KnownObjects, UnmatchedName};
 use quorate_config::{
     PolicyFile, attribute_text,
     coverage::{CoverageReport, TemplateCoverage},
@@ -68,7 +68,7 @@ pub(crate) struct PolicyCheckArgs {
 /// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
 pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<bool, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
-    let mut series = None;
+    let mut series_count = None;
     let mut warnings = Vec::new();
     let mut instances = Vec::new();
     let file_genesis = file.placeholder_genesis();
@@ -80,7 +80,7 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         None => file_genesis.clone(),
     };
     if let Some(list) = list {
-        series = Some(list.series.len());
+        series_count = Some(list.series.len());
         instances = check_against_series(&file, genesis, list, &mut warnings);
     }
 
@@ -91,21 +91,13 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     notes.extend(coverage.take_note(genesis));
     notes.retain(|note| !rules_warnings.contains(note));
     let known = if in_force.is_some() { KnownObjects::Members } else { KnownObjects::None };
-    for name in unmatched::find(genesis, known, &arguments.access).await {
-        // The name's text replaces any note that has the same start but no suggestion.
-        notes.retain(|note| !name.text.starts_with(note));
-        // A name that nearly matches an object is probably a typo.
-        if name.is_near {
-            warnings.push(name.text);
-        } else {
-            notes.push(name.text);
-        }
-    }
+    let unmatched_names = unmatched::find(genesis, known, &arguments.access).await;
+    add_unmatched_names(unmatched_names, &mut notes, &mut warnings);
 
     let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
-        series,
+        series: series_count,
         instances,
         templates: coverage.templates,
         calendars: genesis
@@ -127,6 +119,20 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     };
     output.event(&report)?;
     Ok(!report.warnings.is_empty())
+}
+
+/// Adds a message for each name that matches no object of the engine. It is a warning if the name nearly
+/// matches one, which suggests a typo, and otherwise a note.
+fn add_unmatched_names(names: Vec<UnmatchedName>, notes: &mut Vec<String>, warnings: &mut Vec<String>) {
+    for name in names {
+        // The offline check may have produced the same message, without the suggestion at its end.
+        notes.retain(|note| !name.text.starts_with(note));
+        if name.is_near {
+            warnings.push(name.text);
+        } else {
+            notes.push(name.text);
+        }
+    }
 }
 
 /// Adds a warning for each policy and target that does not fit a replica's series, and returns the series that
@@ -178,8 +184,9 @@ fn needs_members(outline: &Genesis) -> bool {
     !outline.templates().is_empty() || !outline.patterns().is_empty()
 }
 
-/// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a
-/// failure is only a warning.
+/// Fetches a replica's series, and its policies if needed. Without `--replica`, it tries each replica in
+/// `QUORATE_REPLICAS` (`listed`), or else those in the root. If none responds, it adds a warning and returns
+/// an empty state.
 async fn fetch_series_and_policies(
     arguments: &PolicyCheckArgs,
     needs_policies: bool,
@@ -229,10 +236,8 @@ fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex
     let has_any_series = |policy: &Policy| {
         policy.selectors().into_iter().any(|selector| known.matching_series(selector).next().is_some())
     };
-    if instances
-        .iter()
-        .any(|policy| matches!(policy.condition, Condition::Failing(_)) && has_any_series(policy))
-    {
+    let is_failing_condition = |policy: &Policy| matches!(policy.condition, Condition::Failing(_));
+    if instances.iter().any(|policy| is_failing_condition(policy) && has_any_series(policy)) {
         unmatched.clear();
     }
 
@@ -252,9 +257,13 @@ fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex
 
     // Each of these problems is reported only for the first instance that has it.
     let what = format!("policy {name}");
-    let mut statistic_warnings =
-        instances.iter().map(|policy| missing_statistic_warnings(&what, policy, known).collect::<Vec<_>>());
-    warnings.extend(statistic_warnings.find(|reported| !reported.is_empty()).unwrap_or_default());
+    for policy in instances {
+        let missing = Vec::from_iter(missing_statistic_warnings(&what, policy, known));
+        if !missing.is_empty() {
+            warnings.extend(missing);
+            break;
+        }
+    }
     warnings.extend(instances.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
     warnings.extend(instances.iter().find_map(|policy| missing_label_warning(&what, policy, known)));
     warnings
@@ -319,7 +328,8 @@ impl InstanceMatches {
             format!("{}{{{}}}", key.name, attributes.join(","))
         };
         let series: Vec<String> = found.by_ref().take(MAX_SERIES_LISTED).map(text).collect();
-        Self { name: policy.name.clone(), finds: series.len() + found.count(), series }
+        let unlisted = found.count();
+        Self { name: policy.name.clone(), finds: series.len() + unlisted, series }
     }
 }
 
@@ -403,12 +413,11 @@ fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesInde
     let filters =
         [(&policy.indicator, &failing.failure_filter), (&failing.successes, &failing.success_filter)];
     filters.into_iter().find_map(|(Indicator { selector, .. }, filter)| {
-        let keys = Vec::from_iter(known.matching_series(selector).map(|posted| &posted.key));
+        let keys = Vec::from_iter(known.matching_series(selector).map(|series| &series.key));
+        let has_label =
+            |key: &SeriesKey, label: &String| key.attributes.get(label).or(key.resource.get(label)).is_some();
         // A selector that matches no series has its own warning.
-        let is_missing = |label: &&String| {
-            !keys.is_empty()
-                && keys.iter().all(|key| key.attributes.get(*label).or(key.resource.get(*label)).is_none())
-        };
+        let is_missing = |label: &&String| !keys.is_empty() && !keys.iter().any(|key| has_label(key, label));
         let label = filter.only.keys().chain(filter.except.keys()).find(is_missing)?;
         Some(format!("{what} filters {} by the label `{label}`, which none of its series has", selector.name))
     })
@@ -417,11 +426,15 @@ fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesInde
 /// Returns a warning if the samples of a policy's series are too far apart for one of its durations, or so far
 /// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
+    const MINUTE_SECONDS: u64 = 60;
+    const HOUR_MINUTES: u64 = 60;
     let selector = &policy.indicator.selector;
+    // The shortest time between two samples, in any of the matching series.
     let interval = known.matching_series(selector).filter_map(|series| series.apart).min()?;
     let name = &selector.name;
     let seconds = interval.as_millis() / 1000;
-    // A gap longer than the lookback separates rare events, and is not the sender's export interval.
+    // The lookback is how long a sample stays valid. A longer gap separates rare events, and is not the
+    // sender's export interval.
     let is_export_interval = known.lookback.is_some_and(|lookback| interval <= lookback);
     match &policy.condition {
         Condition::Threshold { .. }
@@ -438,8 +451,8 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
              least {} s",
             2 * seconds
         )),
-        // `for` is set, but is shorter than the interval.
-        Condition::Threshold { hold, .. } if (Millis::new(1)..interval).contains(hold) => Some(format!(
+        // `hold` is the policy's `for`, which is zero if it is not set.
+        Condition::Threshold { hold, .. } if *hold > Millis::ZERO && *hold < interval => Some(format!(
             "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
                  confirm the condition, and samples of {name} arrive {seconds} s apart"
         )),
@@ -449,12 +462,12 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
             } else {
                 DetectionMethod::Outlier
             };
-            let minutes = method.warm_up_samples() * seconds / 60;
-            (minutes > 60).then(|| {
+            let learning_minutes = method.warm_up_samples() * seconds / MINUTE_SECONDS;
+            (learning_minutes > HOUR_MINUTES).then(|| {
                 format!(
                     "{what} must learn for {} h before it can detect anything: samples of {name} arrive \
                      {seconds} s apart",
-                    minutes / 60
+                    learning_minutes / HOUR_MINUTES
                 )
             })
         }

@@ -22,8 +22,9 @@ const MAX_ATTEMPTS: u32 = 300;
 /// The attempts within which a running `quorate up` has started the watcher.
 const START_ATTEMPTS: u32 = 15;
 
-/// Shows how the newest starter would change a team's policies. If `should_apply` is set, it also starts the
-/// watcher, signs the change and saves the file.
+/// Shows how a team's policies would change with the newest starter, which is the set of policies that
+/// `quorate init` writes. In that starter, the watcher (`quorate watch`) pages and the policies only act.
+/// If `should_apply` is set, it also starts the watcher, signs the change and saves the file.
 pub(super) async fn run(
     should_apply: bool,
     arguments: ApplyArguments,
@@ -72,7 +73,8 @@ pub(super) async fn run(
     Ok(code)
 }
 
-/// Waits until the team's watcher has read every engine.
+/// Polls the team's watcher once a second until it has read every engine. Fails if it does not respond after
+/// [`START_ATTEMPTS`], or has not finished after [`MAX_ATTEMPTS`].
 async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
     for attempt in 0..MAX_ATTEMPTS {
@@ -80,7 +82,7 @@ async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
             Some(Ok(status)) if status.engines.iter().all(|engine| engine.read_at_ms.is_some()) => {
                 return Ok(());
             }
-            // The watcher should be running by now, so waiting longer would not help.
+            // The watcher does not respond, although it has had enough time to start.
             Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
             Some(_) | None => tokio::time::sleep(Duration::from_secs(1)).await,
         }

@@ -31,6 +31,7 @@ impl ReplicaRanking {
     /// Sorts the replicas by standing, lowest first, and adds the broken links from each replica's own
     /// status.
     pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
+        // Returns the peers to which a replica has no connection, or `None` if it did not respond.
         let disconnected_peers = |replica: ReplicaIndex| {
             let own = status.iter().find(|status| status.replica == replica.to_string())?;
             let disconnected = own.peers.iter().filter(|peer| !peer.connected);
@@ -195,8 +196,9 @@ impl fmt::Display for CaseReport<'_> {
             writeln!(f, "responses: {}", summary.format_responses(*respond))?;
         }
         if *quarantine_left_ms > Millis::ZERO {
-            // Round up to whole minutes.
-            let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
+            let minute = Millis::from_secs(60);
+            let minutes_left = quarantine_left_ms.as_millis().div_ceil(minute.as_millis());
+            let left = Millis::from_secs(minutes_left * 60);
             writeln!(
                 f,
                 "  this replica's quarantine (number {quarantines}) ends in {}, or in half that time \
@@ -206,17 +208,18 @@ impl fmt::Display for CaseReport<'_> {
         }
         write_next_steps(f, summary)?;
 
-        // The table has a row for each counter, with the merged value and then each observer's own.
+        // The other replicas (the observers) count this replica's faults. The table has a row for each
+        // counter, with the merged value and then each observer's own.
         let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
         let heading: Vec<&str> =
             ["COUNTER", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
         let counters: BTreeSet<_> = observed.values().flat_map(|counts| counts.keys()).collect();
         let row = |counter: &_| {
-            let counts = [merged]
-                .into_iter()
-                .chain(observed.values())
-                .map(|counts| counts.get(counter).unwrap_or(&0).to_string());
-            [<&str>::from(counter).to_owned()].into_iter().chain(counts).collect()
+            let mut cells = vec![<&str>::from(counter).to_owned()];
+            for counts in std::iter::once(merged).chain(observed.values()) {
+                cells.push(counts.get(counter).unwrap_or(&0).to_string());
+            }
+            cells
         };
         write_table(f, &heading, counters.into_iter().map(row))?;
         write_connectivity(f, reach)?;

@@ -189,7 +189,7 @@ impl ActuatorArguments {
         target: &TargetId,
         state_dir: &Path,
     ) -> Result<AnyActuator, Failure> {
-        self.pool.otlp = None;
+        self.pool.otlp = None; // A worker pool would otherwise start sending metrics.
         if self.uses_keda() {
             let is_read_only = true;
             return Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, is_read_only)));

@@ -38,13 +38,14 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::config_error)?.unwrap_or_default();
     let settings = arguments.resolve_settings(&file)?;
-    let mut results = Vec::new();
     // Either the flags configure one target, or the file configures all of them.
+    let mut results = Vec::new();
     if let Some(target) = arguments.target {
         let actuator = arguments.actuator.build_for_check(&target, &settings.state_folder)?;
         if let AnyActuator::Airflow(airflow) = &actuator {
             results.extend(check_airflow(airflow).await);
         }
+        // A check cannot run the user's own commands or requests, because they could change the target.
         if matches!(actuator, AnyActuator::Exec(_) | AnyActuator::Http(_)) {
             results.push(untried_requests());
         }
@@ -55,24 +56,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         let targets =
             ConfiguredTargets::open(&file, &settings.state_folder).map_err(Failure::config_error)?;
         let targets = targets.for_check();
-        for airflow in targets.airflow_actuators() {
-            results.extend(check_airflow(airflow).await);
-        }
-        for lister in targets.listers() {
-            let (subject, objects) = match lister.engine() {
-                EngineKind::Prefect => ("Prefect's work pools", ObjectKind::PrefectWorkPool),
-                EngineKind::Dagster => ("Dagster's pools", ObjectKind::DagsterPool),
-                // The actuators of these engines check their own permissions.
-                EngineKind::Airflow | EngineKind::Kubernetes => continue,
-            };
-            results.push(permission_result(subject, &lister.client().check_permission(objects, None).await));
-        }
-        if targets.has_own_requests() {
-            results.push(untried_requests());
-        }
-        // An Airflow was checked once for each kind of target, so remove the repeated results.
-        results.sort_by(|one, other| one.subject.cmp(&other.subject));
-        results.dedup();
+        results.extend(check_engines(&targets).await);
         results.extend(check_agent(&settings, &CheckScope::Fleet, targets).await);
     }
 
@@ -87,6 +71,32 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         output.human_line(format_args!("{} failed.", format_count(failed, "check")))?;
         Ok(ExitCode::Failed)
     }
+}
+
+/// Checks the login to each engine in an agent's file, and returns each distinct result once.
+async fn check_engines(targets: &ConfiguredTargets) -> Vec<CheckResult> {
+    let mut results = Vec::new();
+    for airflow in targets.airflow_actuators() {
+        results.extend(check_airflow(airflow).await);
+    }
+    for lister in targets.listers() {
+        let (subject, objects) = match lister.engine() {
+            EngineKind::Prefect => ("Prefect's work pools", ObjectKind::PrefectWorkPool),
+            EngineKind::Dagster => ("Dagster's pools", ObjectKind::DagsterPool),
+            // The actuators of these engines check their own permissions.
+            EngineKind::Airflow | EngineKind::Kubernetes => continue,
+        };
+        let no_namespace = None;
+        results
+            .push(permission_result(subject, &lister.client().check_permission(objects, no_namespace).await));
+    }
+    if targets.has_own_requests() {
+        results.push(untried_requests());
+    }
+    // An Airflow was checked once for each kind of target, so remove the repeated results.
+    results.sort_by(|one, other| one.subject.cmp(&other.subject));
+    results.dedup();
+    results
 }
 
 /// Checks Airflow's version and the login's permission. If the first request fails, the second is skipped.
@@ -120,7 +130,8 @@ fn permission_result(subject: &str, permission: &Permission) -> CheckResult {
     }
 }
 
-/// Returns one line for results that passed in the same way, and a few for problems with the same next step.
+/// Returns the lines to print. Results that passed in the same way share one line. Problems with the same
+/// next step get up to [`MAX_EXAMPLES`] lines, followed by that step.
 fn summarize(results: &[CheckResult]) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<&CheckResult>> = BTreeMap::new();
     for result in results {
@@ -128,24 +139,26 @@ fn summarize(results: &[CheckResult]) -> Vec<String> {
         let key = (result.check, result.outcome, result.next.as_ref().unwrap_or(&result.detail));
         groups.entry(key).or_default().push(result);
     }
+    let indent = " ".repeat(18); // The width of the verdict and kind columns.
     let mut lines = Vec::new();
     for ((check, outcome, text), group) in groups {
         let kind = format!("{check:?}").to_lowercase();
         let verdict = format!("{outcome:?}").to_lowercase();
         let line = |subject: &str, detail: &str| format!("{verdict:<8} {kind:<8} {subject}: {detail}");
         let noun = if check == CheckKind::Replica { "replica" } else { "target" };
-        // Passed checks are only counted, except those of engines, whose subjects are not replicas or
-        // targets.
-        if outcome < CheckOutcome::Warning && group.len() > 1 && check != CheckKind::Engine {
+        let is_problem = matches!(outcome, CheckOutcome::Warning | CheckOutcome::Failed);
+        // Checks of engines are always listed, because their subjects are not replicas or targets.
+        let is_only_counted = !is_problem && group.len() > 1 && check != CheckKind::Engine;
+        if is_only_counted {
             lines.push(line(&format_count(group.len(), noun), text));
             continue;
         }
         lines.extend(group.iter().take(MAX_EXAMPLES).map(|result| line(&result.subject, &result.detail)));
         if group.len() > MAX_EXAMPLES {
-            lines.push(format!("{:18}and {} more; -o jsonl lists them", "", group.len() - MAX_EXAMPLES));
+            lines.push(format!("{indent}and {} more; -o jsonl lists them", group.len() - MAX_EXAMPLES));
         }
-        if outcome >= CheckOutcome::Warning {
-            lines.push(format!("{:18}next: {text}", ""));
+        if is_problem {
+            lines.push(format!("{indent}next: {text}"));
         }
     }
     lines.iter().map(|line| escape_line(line.trim_end()).into_owned()).collect()

@@ -10,7 +10,10 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, submit_and_report},
+    common::{
+        connection::accept_any,
+        operator::{OperatorArguments, submit_and_report},
+    },
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
@@ -91,9 +94,10 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         let replicas = &session.replicas;
         let mut bound =
             replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
-        let in_force = served_genesis(&replicas.await_policies(|_| true).await?)?;
+        let in_force = served_genesis(&replicas.await_policies(accept_any).await?)?;
         if !in_force.patterns().is_empty() {
-            // Keys are bound to a pattern as a whole, so each pattern's stand-in ID replaces its members.
+            // Keys are bound to a pattern as a whole. So drop its members, which the signed policies do not
+            // list, and add the placeholder target ID that represents the pattern.
             bound.retain(|target, _| in_force.target(target).is_some());
             let patterns = replicas.fetch_patterns().await?.into_iter();
             bound.extend(patterns.map(|pattern| (stand_in_for(&pattern.names.target), pattern.agents)));
@@ -112,7 +116,7 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
     }
     // The key is bound by now, so a failed query must not fail the command.
     if adds_key
-        && let Ok(served) = session.replicas.await_policies(|_| true).await
+        && let Ok(served) = session.replicas.await_policies(accept_any).await
         && let Ok(in_force) = served_genesis(&served)
         && let Some(warning) = second_agent_warning(&in_force, &targets)
     {
@@ -121,24 +125,27 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
     Ok(ExitCode::Done)
 }
 
-/// Returns a warning if two agents for these targets would repeat or undo each other's work.
+/// Returns a warning if two agents for these targets would repeat or undo each other's work: both would send
+/// a notice, or one that is cut off would roll back the other's plan.
 fn second_agent_warning(genesis: &Genesis, targets: &[TargetPattern]) -> Option<String> {
-    let listed_actions = genesis
-        .policies
-        .iter()
-        .filter_map(|policy| policy.action.as_ref())
-        .map(|action| (action.target.clone(), action));
-    let pattern_actions = genesis.patterns().iter().flat_map(|pattern| {
-        genesis
-            .templates_for(pattern)
-            .filter_map(move |template| Some((pattern.stand_in_id(), template.action.as_ref()?)))
-    });
-    let affected: BTreeSet<TargetId> = listed_actions
-        .chain(pattern_actions)
-        .filter(|(_, action)| action.change == ActionKind::Notify || action.on_stale == OnStale::Rollback)
-        .map(|(target, _)| target)
-        .filter(|target| targets.iter().any(|pattern| pattern.matches(target)))
-        .collect();
+    let mut actions = Vec::new();
+    for action in genesis.policies.iter().filter_map(|policy| policy.action.as_ref()) {
+        actions.push((action.target.clone(), action));
+    }
+    // A pattern's members are represented by one placeholder target ID.
+    for pattern in genesis.patterns() {
+        for action in genesis.templates_for(pattern).filter_map(|template| template.action.as_ref()) {
+            actions.push((pattern.stand_in_id(), action));
+        }
+    }
+
+    let mut affected = BTreeSet::new();
+    for (target, action) in actions {
+        let needs_single_agent = action.change == ActionKind::Notify || action.on_stale == OnStale::Rollback;
+        if needs_single_agent && targets.iter().any(|selected| selected.matches(&target)) {
+            affected.insert(target);
+        }
+    }
     (!affected.is_empty()).then(|| {
         format!(
             "if you have several agents for {}, run only one at a time: each sends every notice, and with \
@@ -171,18 +178,7 @@ impl AgentKeyChange {
         mut bound: BTreeMap<TargetId, Vec<KeyId>>,
         rules: Rules,
     ) -> anyhow::Result<Vec<OperatorAction>> {
-        if let Some(pattern) =
-            patterns.iter().find(|pattern| !bound.keys().any(|target| pattern.matches(target)))
-        {
-            // The name may match only some members of a pattern, whose keys cannot be changed separately.
-            let signed_patterns =
-                Vec::from_iter(bound.keys().filter(|name| is_stand_in(name)).map(display_name)).join(", ");
-            anyhow::ensure!(
-                signed_patterns.is_empty(),
-                "{pattern} matches no listed target, and none of the patterns {signed_patterns} as a whole"
-            );
-            anyhow::bail!("none of the cluster's {} targets matches {pattern}", bound.len());
-        }
+        require_matches(patterns, &bound)?;
 
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
         let Self { bind, unbind } = self;
@@ -230,14 +226,32 @@ impl AgentKeyChange {
     }
 }
 
+/// Fails if one of the `selections` on the command line matches none of the targets in `bound`.
+fn require_matches(
+    selections: &[TargetPattern],
+    bound: &BTreeMap<TargetId, Vec<KeyId>>,
+) -> anyhow::Result<()> {
+    let matches_nothing = |selection: &&TargetPattern| !bound.keys().any(|target| selection.matches(target));
+    let Some(selection) = selections.iter().find(matches_nothing) else { return Ok(()) };
+    // It may match only some members of a signed pattern, whose keys cannot be changed separately.
+    let pattern_placeholders = bound.keys().filter(|name| is_stand_in(name));
+    let signed_patterns = Vec::from_iter(pattern_placeholders.map(display_name)).join(", ");
+    anyhow::ensure!(
+        signed_patterns.is_empty(),
+        "{selection} matches no listed target, and none of the patterns {signed_patterns} as a whole"
+    );
+    anyhow::bail!("none of the cluster's {} targets matches {selection}", bound.len());
+}
+
 /// Reads a public key that is given as an OpenSSH line, as hexadecimal digits, or as a file name.
 fn load_public_key(text: &str) -> Result<Digest, Failure> {
-    // A file name can look like bare base64, so only these two unambiguous forms are read as keys.
-    if text.contains(' ') && text.contains("ssh-") && !Path::new(text).exists() {
+    // Bare base64 is not accepted as a key, because a file name can look the same.
+    let is_openssh_line = text.contains(' ') && text.contains("ssh-") && !Path::new(text).exists();
+    if is_openssh_line {
         return parse_raw_public_key(text).map_err(|why| Failure::usage_error(anyhow::anyhow!(why)));
     }
-    if let Ok(key) = text.parse() {
-        return Ok(key);
+    if let Ok(hexadecimal_key) = text.parse() {
+        return Ok(hexadecimal_key);
     }
     let path = PathBuf::from(text);
     if looks_like_secret_key_file(&path) {

@@ -220,8 +220,8 @@ struct StatusServer {
 }
 
 impl AgentRunArgs {
-    /// Opens the agent's HTTP port. Returns `None` if no address is configured, which only KEDA does not
-    /// allow.
+    /// Opens the agent's HTTP port. Returns `None` if no address is configured, or fails in that case if a
+    /// target uses KEDA, which needs the port.
     async fn listen(
         &self,
         file: &AgentFile,
@@ -242,10 +242,10 @@ impl AgentRunArgs {
 
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
     pub(super) fn resolve_settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
-        let required_path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
+        let required_path = |flag: &Option<PathBuf>, in_file: &Option<PathBuf>, names: &str| {
             let missing =
                 || Failure::config_error(anyhow::anyhow!("give {names} in the agent's config file"));
-            flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
+            flag.as_ref().or(in_file.as_ref()).cloned().ok_or_else(missing)
         };
         let root = read_root(&required_path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
         let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
@@ -254,8 +254,9 @@ impl AgentRunArgs {
             .map_err(Failure::refusal_error)?;
         // Without configured addresses, the agent uses those in the root, and authenticates with its key.
         let replicas = if addresses.is_empty() {
-            let client =
-                HttpClient::with_key(&reach.settings(), key.clone(), None).map_err(Failure::config_error)?;
+            let no_authorization_header = None;
+            let client = HttpClient::with_key(&reach.settings(), key.clone(), no_authorization_header)
+                .map_err(Failure::config_error)?;
             AgentReplicaClient::from_root(client, &root).ok_or_else(|| {
                 Failure::usage_error(anyhow::anyhow!("the root has no API addresses, so the agent needs --replica <URL>, or `replicas` in its config file"))
             })?

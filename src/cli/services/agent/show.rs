@@ -18,7 +18,9 @@ use quorate_types::TargetId;
 /// How long events about targets that became idle are batched before they are printed as one line.
 const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Prints and traces each event until the agent stops. In human-readable output, idle events are batched.
+/// Prints and traces each event until the agent stops. In human-readable output, "idle" events are collected
+/// in `idle_batch` with their reasons and printed together, so that a large fleet does not flood the
+/// terminal.
 pub(super) async fn print_agent_events(
     mut events: mpsc::Receiver<impl Into<TargetEvent>>,
     output: CliOutput,
@@ -68,10 +70,11 @@ pub(super) async fn print_agent_events(
 fn print_idle_targets(idle: &mut BTreeMap<TargetId, String>, output: CliOutput) -> Result<(), Failure> {
     let mut by_reason: BTreeMap<String, (TargetId, usize)> = BTreeMap::new();
     for (target, why) in std::mem::take(idle) {
-        by_reason.entry(why).and_modify(|(_, others)| *others += 1).or_insert((target, 0));
+        let (_first, count) = by_reason.entry(why).or_insert((target, 0));
+        *count += 1;
     }
-    for (why, (first, others)) in by_reason {
-        let others = if others == 0 { String::new() } else { format!(" and {others} more") };
+    for (why, (first, count)) in by_reason {
+        let others = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
         output.timestamped_event(&format!("{first}{others}: {why}"))?;
     }
     Ok(())

@@ -26,7 +26,7 @@ pub(super) struct DevEventPrinter {
     events: File,
     printed: BTreeSet<String>,
     /// The most recent reason that the multi-target agent gave for being idle.
-    idle: Option<String>,
+    last_idle_reason: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -45,7 +45,7 @@ struct DevStepEvent<'a> {
 impl DevEventPrinter {
     /// Creates a printer that writes to `output` and also appends every event to the `events` file.
     pub(super) const fn new(output: CliOutput, events: File) -> Self {
-        Self { output, events, printed: BTreeSet::new(), idle: None }
+        Self { output, events, printed: BTreeSet::new(), last_idle_reason: None }
     }
 
     pub(super) fn print_update(&mut self, shown: &DevClusterUpdate) -> Result<(), OutputError> {
@@ -77,16 +77,16 @@ impl DevEventPrinter {
     /// text.
     fn show_event(&mut self, name: &str, json: &str) -> Result<(), OutputError> {
         if let Ok(event) = serde_json::from_str::<AgentEvent>(json) {
-            // Events of the multi-target agent name a target. Print only the first of consecutive idle events
-            // with the same reason.
+            // Only the events of the multi-target agent name a target.
             let event = serde_json::from_str(json).unwrap_or_else(|_| TargetEvent::from(event));
             if event.target.is_some()
                 && let AgentEvent::Idle { why } = &event.event
             {
-                let previous = self.idle.replace(why.clone());
-                if previous.as_ref() == Some(why) {
+                // Its targets are usually idle for the same reason, which is printed once.
+                if self.last_idle_reason.as_ref() == Some(why) {
                     return Ok(());
                 }
+                self.last_idle_reason = Some(why.clone());
             }
             return self.print_wrapped(&format!("{} {name}: {event}", time_of_day()));
         }
@@ -95,7 +95,8 @@ impl DevEventPrinter {
                 Some(line) => self.print_wrapped(&format!("{} {line}", time_of_day())),
                 None => Ok(()),
             },
-            // Output that is not an event is still printed as text.
+            // Output that is not an event is printed as text, with the process's name unless it starts with
+            // it.
             Err(_) if json.starts_with(name) => self.print_wrapped(json),
             Err(_) => self.print_wrapped(&format!("{name}: {json}")),
         }

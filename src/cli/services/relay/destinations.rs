@@ -45,7 +45,8 @@ impl Destinations {
                 .with_hint("use a root that has them, or list the replicas with --to"));
         }
         let key = read_secret_key(key).map_err(Failure::refusal_error)?;
-        let client = HttpClient::with_key(&ClientFlags::default().settings(), key, None)
+        let no_authorization_header = None;
+        let client = HttpClient::with_key(&ClientFlags::default().settings(), key, no_authorization_header)
             .map_err(Failure::config_error)?;
         let follower = RootFollower::open(client.clone(), pinned, Some(queue.join(ROOTS_FILE)));
         Ok(Self { client, replicas: list_replicas(&follower), follower: Some(follower) })
@@ -81,7 +82,9 @@ impl Destinations {
     }
 }
 
-/// Names each replica by its key, so that its position in the queue survives renumbering and passes to no other.
+/// Returns the replicas as destinations, or none if no root has API addresses. Each is named `OWNER-KEYID`,
+/// both shortened. The queue stores each replica's progress under that name, so it must follow the key and
+/// not the replica's number, which a new root can change.
 fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
     let Some(root) = follower.roots().iter().find(|root| has_api_addresses(root)) else { return Vec::new() };
     let mut destinations = Vec::new();

@@ -11,7 +11,7 @@ use super::report;
 use crate::{
     ExitCode, Failure,
     common::{
-        connection::ClusterFlags,
+        connection::{ClusterFlags, accept_any},
         operator::ReplicaQueryArgs,
         time::{TypedTime, parse_time},
     },
@@ -115,7 +115,8 @@ pub(super) async fn run(
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
 
-    // The baseline is another file, or else the policies in force if they were fetched.
+    // `--compare-with` names another file, or has the value `cluster` for the policies in force. Without such
+    // a file, the policies in force are the baseline whenever they were fetched.
     let baseline_path = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
     let baseline_file = baseline_path.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
     let compares_with_cluster = flags.compare_with.is_some() && baseline_path.is_none();
@@ -126,22 +127,19 @@ pub(super) async fn run(
     };
     let baseline = baseline_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
     let baseline = baseline.or_else(|| in_force.clone());
-    let mut file = build_genesis(&file, in_force.as_ref())?;
+    let mut genesis = build_genesis(&file, in_force.as_ref())?;
     let mut names = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
-    // Without the cluster's history, a team's targets come from its engine. Its metrics get their usual
-    // Prometheus names, unless `--map` sets one.
+    // Without the cluster's history, a team's targets come from its engine.
     if let Some(team) = &team
         && !flags.history
     {
-        file = list_members(team, &file).await?;
-        let is_mapped = |metric: &str| {
-            flags.map.iter().any(|(name, _)| metric == name || metric.ends_with(&format!(":{name}")))
-        };
-        names.metrics.extend(prometheus_names(&file).into_iter().filter(|(metric, _)| !is_mapped(metric)));
+        genesis = list_members(team, &genesis).await?;
+        add_usual_prometheus_names(&genesis, flags, &mut names);
     }
 
     let requested_start = requested.start;
-    let mut replays = Replays::new(file, baseline, requested, |line| print_error(format_args!("... {line}")));
+    let mut replays =
+        Replays::new(genesis, baseline, requested, |line| print_error(format_args!("... {line}")));
     replays.charts = report_path.map(|_| BacktestCharts::new(&replays.file));
     if replays.file.policies.is_empty() {
         let error = anyhow!("{} has no policies to test", path.display());
@@ -174,11 +172,12 @@ pub(super) async fn run(
     }
     let outcomes = replays.finish();
     if let Some((report_path, charts)) = report_path.zip(replays.charts.as_ref()) {
-        report::write_charts(report_path, path, charts, &report::html_summary(&replays, &outcomes[0]))?;
+        let [file_outcome, _baseline_outcome] = &outcomes;
+        report::write_charts(report_path, path, charts, &report::html_summary(&replays, file_outcome))?;
     }
-    let baseline =
+    let baseline_name =
         baseline_path.map_or("the policies in force".to_owned(), |path| path.display().to_string());
-    report::print(&replays, outcomes, &input, &baseline, flags.limit, output)?;
+    report::print(&replays, outcomes, &input, &baseline_name, flags.limit, output)?;
     if team.is_some() {
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")?;
     }
@@ -198,7 +197,7 @@ fn find_team(policy_file: Option<&Path>) -> Result<Option<TeamDirectory>, Failur
 async fn fetch_policies_in_force(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Genesis, Failure> {
     let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
     let cluster = query.connect(output).await?;
-    let signed = served_genesis(&cluster.await_policies(|_| true).await?)?;
+    let signed = served_genesis(&cluster.await_policies(accept_any).await?)?;
     Ok(with_running_members(cluster.with_members(signed).await?))
 }
 
@@ -211,6 +210,15 @@ fn with_running_members(mut genesis: Genesis) -> Genesis {
         }
     }
     genesis
+}
+
+/// Maps each metric that the policies read to its usual name in Prometheus, unless `--map` already names it,
+/// as either `SOURCE:METRIC` or `METRIC`.
+fn add_usual_prometheus_names(genesis: &Genesis, flags: &MetricsReplayFlags, names: &mut NameMapping) {
+    let is_mapped = |metric: &str| {
+        flags.map.iter().any(|(name, _)| metric == name || metric.ends_with(&format!(":{name}")))
+    };
+    names.metrics.extend(prometheus_names(genesis).into_iter().filter(|(metric, _)| !is_mapped(metric)));
 }
 
 /// Creates the reader for the server at `url`. A watcher's file, if there is one, provides its queries and
@@ -265,6 +273,7 @@ fn prometheus_failure(error: PrometheusError) -> Failure {
     Failure::operation_error(error).with_hint(hint)
 }
 
+/// Replays the windows in a replica's database, and returns a description of that input for the report.
 async fn replay_history(
     flags: &MetricsReplayFlags,
     in_force: &Genesis,

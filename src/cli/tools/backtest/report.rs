@@ -96,7 +96,8 @@ pub(super) fn write_charts(
     write_report(path, &format!("Backtest of {}", file_name(policy)), &charts.render(summary))
 }
 
-/// Prints the events. `limit` applies only to human-readable output.
+/// Prints the events. Each has a side: the tested file, the baseline that it is compared with, or both.
+/// `limit` applies only to human-readable output.
 fn print_timeline(
     timeline: &[(Side, ReplayEvent)],
     is_compared: bool,
@@ -180,9 +181,10 @@ impl fmt::Display for TotalsLine<'_> {
         };
         write!(f, "{}: {}", self.policy, self.file.map_or("not in this file".to_owned(), describe))?;
         if self.is_compared {
+            let now = self.file.map(describe);
             match self.baseline.map(describe) {
                 None => f.write_str(" (new)")?,
-                before if before == self.file.map(describe) => f.write_str(" (as before)")?,
+                Some(before) if now.as_ref() == Some(&before) => f.write_str(" (as before)")?,
                 Some(before) => write!(f, " (before: {before})")?,
             }
         }
