@@ -287,9 +287,10 @@ impl Analyzer {
         findings
     }
 
-    /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have
-    /// their symptom. `expects_values` returns whether the series of the policy at an index should have a
-    /// value (FOLD-R14).
+    /// Runs every policy's detector on a closed window. Returns the findings in policy order, and the names
+    /// of the undecided policies, which have no finding but may have their symptom.
+    ///
+    /// `expects_values` returns whether the series of the policy at an index should have a value (FOLD-R14).
     #[doc(hidden)]
     pub fn evaluate_window(
         &mut self,
@@ -326,14 +327,16 @@ impl Analyzer {
                 analyzer.detector,
                 ConditionDetector::Threshold(_) | ConditionDetector::Detection(_)
             );
+            let reads_gauge = analyzer.events == LastEventFinding::Gauge;
             // ANA-X7: a missing value does not show that the symptom is absent.
-            let lacks_value = input.own.value().is_none()
-                && (analyzer.events == LastEventFinding::Gauge || (tests_a_value && expects_values(index)));
+            let lacks_value =
+                input.own.value().is_none() && (reads_gauge || (tests_a_value && expects_values(index)));
             if finding.is_none() && (lacks_value || !analyzer.detector.is_conclusive(moment, input)) {
                 undecided.insert(analyzer.policy.clone());
             }
 
-            // A goal also decides on its brake. The brake's own policies run later and read that decision.
+            // A scaling goal also decides on its brake, a switch that makes jobs cheaper under overload.
+            // The brake's own policies run later and read that decision.
             if let Some(scaler) = analyzer.detector.scaler() {
                 let recommends_size =
                     finding.as_ref().is_some_and(|finding| finding.symptom == Symptom::Capacity);

@@ -47,6 +47,10 @@ const TREND_DIVISOR: i128 = 4;
 /// The time without a job arrival after which the estimated arrival rate drops to zero, as a multiple of the
 /// period over which that rate is smoothed (ANA-C9).
 const IDLE_PERIODS_UNTIL_ZERO_RATE: i128 = 2;
+/// The number of microseconds in a millisecond.
+const MICROS_PER_MILLI: i128 = 1000;
+/// The number of milliseconds in a second.
+const MILLIS_PER_SECOND: i128 = 1000;
 
 /// The lower bound, median and upper bound of a value.
 type LowMedianHigh = [i128; 3];
@@ -167,13 +171,11 @@ impl CapacityDetector {
     ) -> Option<DetectedSymptom> {
         // ANA-C10: the arrival counter may be silent because nothing arrives. The backlog gauge is silent
         // only while its exporter is down, and from rules 3 on that counts as a gap.
-        let is_exporter_down = matches!(
-            (arrivals, workload.backlog),
-            (
-                IndicatorReading::NoSamples { .. },
-                IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
-            )
-        );
+        let are_arrivals_silent = matches!(arrivals, IndicatorReading::NoSamples { .. });
+        // A learned interval shows that the gauge used to have samples.
+        let has_backlog_stopped =
+            matches!(workload.backlog, IndicatorReading::NoSamples { learned_interval_ms: 1.., .. });
+        let is_exporter_down = are_arrivals_silent && has_backlog_stopped;
         if is_exporter_down && moment.rules.partial_values_are_bounds() {
             self.handle_gap();
         }
@@ -200,10 +202,10 @@ impl CapacityDetector {
         let readings = [arrivals, workload.work, workload.completions, workload.backlog];
         // ANA-C10: the load may be higher than the readings show, so the recommendation gets no upper bound.
         let follows_gap = self.state.last_samples == LastSampledWindow::Unknown;
+        let has_lost_samples =
+            readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded);
         let is_partial = moment.rules.partial_values_are_bounds()
-            && (follows_gap
-                || self.is_first_rate_after_long_silence(moment)
-                || readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded));
+            && (follows_gap || self.is_first_rate_after_long_silence(moment) || has_lost_samples);
         let arrivals = new_sample_bounds(moment.rules, arrivals)?;
         let exact_bounds = |reading: IndicatorReading| {
             if is_partial && reading.value().is_some_and(Interval::is_unbounded) {
@@ -217,7 +219,7 @@ impl CapacityDetector {
             self.update_job_duration(work, completions);
         }
 
-        let has_rate = self.state.rate.is_some();
+        let had_rate = self.state.rate.is_some();
         // A rate from before a gap must not add slots to an engine that is idle.
         let is_idle = arrivals[LOW] == 0
             && workload.backlog.value().is_some_and(|backlog| backlog.low <= Quantity::ZERO);
@@ -230,11 +232,15 @@ impl CapacityDetector {
             .backlog
             .value()
             .and_then(|backlog| self.slots_needed(moment.rules, interval_bounds(moment.rules, backlog)));
-        // A partial count affects the rate even if this window produces no recommendation.
-        let is_unbounded = is_partial && (has_rate || wanted.is_some());
-        let upper_bound = if is_unbounded { MAX_SLOTS } else { wanted?[HIGH] };
-        let highest = self.record_upper_bound(moment.window_end(), upper_bound);
-        wanted.map(|[low, median, _]| [low, median, highest])
+        let upper_bound = match wanted {
+            // A partial count affects the rate even if this window produces no recommendation.
+            None if is_partial && had_rate => MAX_SLOTS,
+            None => return None,
+            Some(_) if is_partial => MAX_SLOTS,
+            Some([_, _, high]) => high,
+        };
+        let highest_recent_bound = self.record_upper_bound(moment.window_end(), upper_bound);
+        wanted.map(|[low, median, _]| [low, median, highest_recent_bound])
     }
 
     /// Records the upper bound of a recommendation, and returns the highest one within the last `keep`. Slots
@@ -274,22 +280,23 @@ impl CapacityDetector {
     /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
     fn record_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
         let now = moment.window_end();
-        let last = self.state.last_samples.advance(moment.rules, now, arrivals[HIGH] > 0);
-        let previous = std::mem::replace(&mut self.state.last_samples, last);
-        match (previous.closed_at(), self.state.rate) {
-            (Some(since), _) => self.update_smoothed_rate(arrivals, now.since(since)),
+        let has_arrivals = arrivals[HIGH] > 0;
+        let previous_samples_at = self.state.last_samples.closed_at();
+        self.state.last_samples = self.state.last_samples.advance(moment.rules, now, has_arrivals);
+        match previous_samples_at {
+            Some(since) => self.update_smoothed_rate(arrivals, now.since(since)),
             // Rules 1 assume that the very first jobs arrived within one window.
-            (None, None) if !moment.rules.tracks_last_arrival() => {
+            None if self.state.rate.is_none() && !moment.rules.tracks_last_arrival() => {
                 self.update_smoothed_rate(arrivals, moment.length);
             }
             // The period over which these jobs arrived is unknown.
-            (None, _) => {}
+            None => {}
         }
 
         // Without this cutoff, the tail of the smoothed rate would cost a whole slot for hours.
-        let smoothing_ms =
-            i128::from(self.smooth.as_millis()).max(self.job_duration(HIGH).unwrap_or(0) / 1000);
-        if let LastSampledWindow::Arrived { arrival, .. } = last
+        let job_duration_ms = self.job_duration(HIGH).unwrap_or(0) / MICROS_PER_MILLI;
+        let smoothing_ms = i128::from(self.smooth.as_millis()).max(job_duration_ms);
+        if let LastSampledWindow::Arrived { arrival, .. } = self.state.last_samples
             && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS_UNTIL_ZERO_RATE * smoothing_ms
         {
             self.state.rate = self.state.rate.map(|_| [0; 3]);
@@ -297,28 +304,31 @@ impl CapacityDetector {
         }
     }
 
-    /// Updates the smoothed rate and its trend (ANA-C3).
+    /// Updates the smoothed arrival rate and its trend from the `arrivals` within the time `passed` (ANA-C3).
+    /// Arrivals are in millionths of a job, and rates in billionths of a job per second.
     fn update_smoothed_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
         let passed_ms = i128::from(passed.as_millis().max(1));
-        let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MAX_RATE));
+        let unit_factor = RATE_SCALE / VALUE_SCALE * MILLIS_PER_SECOND;
+        let new = arrivals.map(|number| (number * unit_factor / passed_ms).min(MAX_RATE));
         // The first measurement has nothing to be smoothed with.
         let Some(old) = self.state.rate else {
             self.state.rate = Some(new);
             return;
         };
-        // A job that outlasts the elapsed time smooths the rate by the difference, so that a single long job
-        // is not read as a steady rate.
-        let job_overhang_ms = self.job_duration(MEDIAN).unwrap_or(0) / 1000 - passed_ms;
-        let smooth_ms = i128::from(self.smooth.as_millis()).max(job_overhang_ms);
+        // Long jobs are smoothed over the rest of their duration, so that a single one is not read as a
+        // steady rate.
+        let job_duration_ms = self.job_duration(MEDIAN).unwrap_or(0) / MICROS_PER_MILLI;
+        let remaining_job_ms = job_duration_ms - passed_ms;
+        let smooth_ms = i128::from(self.smooth.as_millis()).max(remaining_job_ms);
         // Round down, so that the rate can reach zero.
         let smoothed =
             |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
         let rate = [LOW, MEDIAN, HIGH].map(|end| smoothed(old[end], new[end]));
 
         // The trend absorbs a quarter of each change, or less if a job lasts for many windows.
-        let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * 1000 * TREND_SCALE / passed_ms;
-        self.state.trend +=
-            (observed_trend - self.state.trend) / (job_overhang_ms / passed_ms).max(TREND_DIVISOR);
+        let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * MILLIS_PER_SECOND * TREND_SCALE / passed_ms;
+        let trend_divisor = (remaining_job_ms / passed_ms).max(TREND_DIVISOR);
+        self.state.trend += (observed_trend - self.state.trend) / trend_divisor;
         self.state.rate = Some(rate);
     }
 
@@ -352,7 +362,7 @@ impl CapacityDetector {
         // A falling trend is ignored, so the forecast is never below the current rate.
         let rising_trend = self.state.trend.clamp(0, MAX_RATE * TREND_SCALE);
         let lead_ms = i128::from(self.lead.as_millis());
-        let mut rise = rising_trend * lead_ms / 1000 / TREND_SCALE;
+        let mut rise = rising_trend * lead_ms / MILLIS_PER_SECOND / TREND_SCALE;
         if rules.caps_forecast_rise() {
             rise = rise.min(rate); // The forecast is at most twice the current rate.
         }
@@ -383,7 +393,8 @@ fn initial_recommendation(
     workload: WorkloadReadings,
 ) -> Option<LowMedianHigh> {
     // No job can finish without a slot, so the model could never learn a duration. Rules 1 lack this step.
-    let may_be_first = match arrivals {
+    // At start-up, the arrival counter has a new sample or has never had one.
+    let may_be_starting_up = match arrivals {
         IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { since: None, .. } => {
             moment.rules.keeps_a_slot_for_backlog()
         }
@@ -392,7 +403,7 @@ fn initial_recommendation(
         }
     };
     let has_waiting_jobs = workload.backlog.value().is_some_and(|backlog| backlog.low > Quantity::ZERO);
-    (may_be_first && has_waiting_jobs).then_some([1, 1, MAX_SLOTS])
+    (may_be_starting_up && has_waiting_jobs).then_some([1, 1, MAX_SLOTS])
 }
 
 /// Rounds a non-negative value in millionths up to a whole number.

@@ -357,7 +357,8 @@ impl AnomalyDetector {
         });
     }
 
-    /// Updates the detector with the medians, and returns its finding for them.
+    /// Updates the detector with the medians of the readings, and returns its finding for them. For a stall
+    /// detector, `medians.primary` is the number of completions and `medians.secondary` the backlog.
     fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
         let at = moment.window_end();
         // Only the stall detectors need more than a plain run, and only from rules 4 on.
@@ -367,9 +368,10 @@ impl AnomalyDetector {
         if !moment.rules.learns_from_quiet_periods() {
             return run_detector(&mut self.detector, at, medians);
         }
-        let earlier = stall.clone();
+        let stall_before_update = stall.clone();
+        let has_completions = medians.primary > Quantity::ZERO;
         let found = if let SeriesDetector::Stall(stall) = &mut self.detector
-            && medians.primary > Quantity::ZERO
+            && has_completions
         {
             // STALL-5: a completion counts even without a backlog.
             stall.learn_completion(at, backlog_state(medians.secondary));
@@ -377,10 +379,12 @@ impl AnomalyDetector {
         } else {
             run_detector(&mut self.detector, at, medians)
         };
-        if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
-            && self.current.is_some_and(|anomaly| anomaly.raised)
+        // STALL-6: a reported outage must not raise the usual interval so far that it hides the next one.
+        let was_reported = self.current.is_some_and(|anomaly| anomaly.raised);
+        if was_reported
+            && let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
         {
-            stall.limit_usual_interval(&earlier); // STALL-6: one outage must not hide the next.
+            stall.limit_usual_interval(&stall_before_update);
         }
         found
     }
@@ -393,9 +397,8 @@ impl AnomalyDetector {
         measured: UnixMillis,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
-        // From rules 4 on, a reported finding about events is not checked against the hold time again,
-        // because `measured` moves back when a silent counter gives way to an older value of the second
-        // series.
+        // `measured` can move back in time, when a counter falls silent and the second series is older. So
+        // from rules 4 on, a finding about events passes its hold time only once.
         let stays_raised = moment.rules.learns_from_quiet_periods() && self.counts_events();
         let anomaly = self.current.as_mut()?;
         let is_past_hold =
@@ -408,12 +411,12 @@ impl AnomalyDetector {
         if detected.symptom == Symptom::Disputed {
             return Some(detected);
         }
-        anomaly.raised = anomaly.raised || budget.try_spend(detected.symptom, moment.window_end());
-        Some(if anomaly.raised {
-            detected
-        } else {
-            DetectedSymptom { symptom: Symptom::Withheld, ..detected }
-        })
+        // An anomaly is charged to the limit once, when it is first reported.
+        if !anomaly.raised {
+            anomaly.raised = budget.try_spend(detected.symptom, moment.window_end());
+        }
+        let symptom = if anomaly.raised { detected.symptom } else { Symptom::Withheld };
+        Some(DetectedSymptom { symptom, ..detected })
     }
 
     const fn symptom(&self) -> Symptom {

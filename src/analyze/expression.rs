@@ -34,6 +34,9 @@ impl ExpressionDetector {
     }
 
     /// Evaluates the expression on one window, updates the hold time, and returns the symptom to report.
+    ///
+    /// The expression is evaluated over ranges of values, so a condition holds for `Every` choice of points
+    /// in them, for `Some`, or for `None`.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -68,18 +71,7 @@ impl ExpressionDetector {
             return None; // ANA-T7: the next sample decides, so the hold time keeps running.
         }
 
-        // ANA-X3: the state follows the medians, or from rules 3 on, the whole intervals.
-        let follows_whole_interval = moment.rules.symptoms_follow_the_whole_interval();
-        let deciding_value = if follows_whole_interval { over_ranges } else { at_medians };
-        match deciding_value {
-            // It holds for only part of the ranges, which neither starts nor ends the symptom.
-            StepValue::Condition(Truth::Some) if follows_whole_interval => self.handle_gap(),
-            // Other policies' findings may be disputed even at the medians.
-            StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(active),
-            StepValue::Condition(Truth::None) => self.active = None,
-            StepValue::Number(_) => {}
-            StepValue::Unknown(_) => self.handle_gap(),
-        }
+        self.update_active_symptom(moment, active, at_medians, over_ranges);
 
         // ANA-X4: the symptom is proven only if it holds for every choice of points.
         let symptom = match over_ranges {
@@ -99,7 +91,30 @@ impl ExpressionDetector {
         })
     }
 
-    /// Returns whether a hold time is running, and the only doubts are ranges that await their next sample.
+    /// Sets the symptom to `extended` if the condition holds, and ends it if the condition fails. The medians
+    /// decide, or from rules 3 on, the whole ranges (ANA-X3).
+    fn update_active_symptom(
+        &mut self,
+        moment: WindowContext,
+        extended: ActiveSymptom,
+        at_medians: StepValue,
+        over_ranges: StepValue,
+    ) {
+        let follows_whole_interval = moment.rules.symptoms_follow_the_whole_interval();
+        let deciding_value = if follows_whole_interval { over_ranges } else { at_medians };
+        match deciding_value {
+            // It holds for only part of the ranges, which neither starts nor ends the symptom.
+            StepValue::Condition(Truth::Some) if follows_whole_interval => self.handle_gap(),
+            // Other policies' findings may be disputed even at the medians.
+            StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(extended),
+            StepValue::Condition(Truth::None) => self.active = None,
+            StepValue::Number(_) => {}
+            StepValue::Unknown(_) => self.handle_gap(),
+        }
+    }
+
+    /// Returns whether a hold time is running, and the expression is undecided only because some readings are
+    /// ranges that their next sample will settle.
     fn awaits_samples(
         &self,
         moment: WindowContext,
@@ -113,9 +128,12 @@ impl ExpressionDetector {
         let is_range =
             |reading: &&IndicatorReading| reading.value().is_some_and(|value| value.low < value.high);
         let mut ranges = readings.iter().filter(is_range).peekable();
-        self.active.is_some_and(|symptom| !symptom.is_past_hold)
-            && !self.expression.steps().iter().any(is_disputed)
-            && ranges.peek().is_some()
+        let is_hold_running = self.active.is_some_and(|symptom| !symptom.is_past_hold);
+        let reads_disputed_policy = || self.expression.steps().iter().any(is_disputed);
+        let has_ranges = ranges.peek().is_some();
+        is_hold_running
+            && !reads_disputed_policy()
+            && has_ranges
             && ranges.all(|reading| moment.awaits_sample(*reading))
     }
 

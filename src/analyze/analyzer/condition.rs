@@ -158,7 +158,8 @@ impl ConditionDetector {
             }
             Self::Scaling(scaler) => scaler.observe(moment, input),
             Self::Brake { engages } => {
-                // The goal decides on its brake. This policy only reports the decisions in its own direction.
+                // A brake is a switch that makes jobs cheaper, and a scaling goal decides when to flip it.
+                // This policy reports either the decisions to engage it or those to release it.
                 let change = input.brake?;
                 if change.engages != *engages {
                     return None;
@@ -171,7 +172,10 @@ impl ConditionDetector {
                     against: allowed_wait,
                 })
             }
-            Self::Detection(detection) => detection.observe(moment, input.own, input.reading(1), budget),
+            Self::Detection(detection) => {
+                let second_series = input.reading(1);
+                detection.observe(moment, input.own, second_series, budget)
+            }
             Self::Expression(expression) => expression.observe(moment, input),
         }
     }
@@ -208,12 +212,12 @@ impl ConditionDetector {
     /// of a finding does not mean that the symptom is absent (ANA-X1).
     pub(super) fn is_conclusive(&self, moment: WindowContext, input: DetectorInput<'_>) -> bool {
         // Before rules 3, the median decides, so no range is too wide for a conclusion.
-        let value = if moment.rules.symptoms_follow_the_whole_interval() { input.own.value() } else { None };
+        let range = if moment.rules.symptoms_follow_the_whole_interval() { input.own.value() } else { None };
         match self {
             Self::Threshold(threshold) => {
-                !value.is_some_and(|value| threshold.straddles_enter_threshold(value))
+                range.is_none_or(|range| !threshold.straddles_enter_threshold(range))
             }
-            Self::Detection(_) => !value.is_some_and(Interval::is_unbounded),
+            Self::Detection(_) => range.is_none_or(|range| !range.is_unbounded()),
             Self::Expression(expression) => expression.is_conclusive(moment, input),
             Self::Absence(absence) => absence.is_conclusive(moment, input.own),
             Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => true,

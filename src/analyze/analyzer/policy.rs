@@ -152,18 +152,22 @@ impl PolicyAnalyzer {
 
     /// Runs the detector on a window that too few replicas reported, without updating what the detector has
     /// learned (ANA-W3).
+    ///
+    /// Returns any symptom as an `Unconfirmed` finding.
     pub(super) fn observe_unconfirmed(
         &mut self,
         moment: WindowContext,
         input: DetectorInput<'_>,
         mut budget: FindingBudget,
     ) -> Option<Finding> {
-        let detected = self.detector.clone().observe(moment, input, &mut budget);
+        let mut scratch_detector = self.detector.clone();
+        let detected = scratch_detector.observe(moment, input, &mut budget);
         // ANA-W5: a hold time that is still running starts over.
         self.detector.handle_gap();
-        // ANA-F1: every policy is blind in an unconfirmed window.
+        // ANA-F1: an unconfirmed window counts towards the time without usable readings.
         if let Some(blindness) = &mut self.blindness {
-            blindness.observe(moment, true);
+            let lacks_usable_reading = true;
+            blindness.observe(moment, lacks_usable_reading);
         }
         detected.map(|detected| {
             self.build_finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..detected })
@@ -185,7 +189,9 @@ impl PolicyAnalyzer {
 }
 
 impl LastEventFinding {
-    /// Decides from the policy's statistic and condition whether its last finding is remembered.
+    /// Classifies a policy by its statistic and condition. `Counted` tests a count of events, so its last
+    /// finding is remembered for later planning. `Gauge` tests a gauge, so a missing value leaves it
+    /// undecided (ANA-X7). `NotCounted` is any other policy.
     fn new(rules: Rules, policy: &Policy) -> Self {
         match (policy.indicator.statistic, &policy.condition) {
             (

@@ -112,25 +112,30 @@ impl Audit {
         let has_enough_jobs = totals.arrived.max(totals.finished) >= MIN_JOBS;
         let is_complete = seconds >= MAX_SECONDS || (seconds >= MIN_SECONDS && has_enough_jobs);
         if is_complete {
-            self.results = [totals.contradiction(seconds, samples.backlog), self.results[0]];
+            let [previous_result, _] = self.results;
+            self.results = [totals.contradiction(seconds, samples.backlog), previous_result];
             *totals = Totals::new(samples, capacity);
         }
     }
 
-    /// Looks for a counter that stays at zero while jobs finish. A sender of deltas that has stopped looks like that.
+    /// Looks for a counter of arrivals or work that stays at zero while jobs finish, as happens when a sender
+    /// of deltas stops. Sets `doubted_at` while one does, which keeps the pool from shrinking. `capacity` is
+    /// the number of jobs that the pool can run at once.
     fn watch_counters(&mut self, samples: Samples, capacity: f64) {
         let (finished, work) = samples.finished.unwrap_or_default();
-        let backlog_growth = samples.backlog - std::mem::replace(&mut self.backlog, samples.backlog);
+        let backlog_growth = samples.backlog - self.backlog;
+        self.backlog = samples.backlog;
+
         // Every job that finished or joined the backlog must have arrived, and every finished one did work.
-        self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + backlog_growth, capacity);
+        let counted_arrivals = samples.arrivals.unwrap_or(0.0);
+        let expected_arrivals = finished + backlog_growth;
+        self.without_arrivals.add(counted_arrivals, expected_arrivals, capacity);
         self.without_work.add(work, finished, capacity);
-        // A backlog cannot grow without arrivals.
         if let Some(arrived) = samples.arrivals {
-            let has_grown = self.backlog_without_arrivals.is_some_and(|earlier| samples.backlog > earlier);
-            self.backlog_without_arrivals = (arrived <= 0.0).then_some(samples.backlog);
-            self.has_backlog_grown = arrived <= 0.0 && (self.has_backlog_grown || has_grown);
+            self.watch_backlog_growth(arrived, samples.backlog);
         }
-        // The doubt is renewed only while jobs keep finishing, so that an idle pool can shrink again.
+
+        // `doubted_at` is renewed only while jobs keep finishing, so that an idle pool can shrink again.
         if samples.finished.is_some() {
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
             let has_missed_jobs =
@@ -140,6 +145,18 @@ impl Audit {
             } else if finished > 0.0 {
                 self.doubted_at = Some(samples.now);
             }
+        }
+    }
+
+    /// Records whether the backlog has grown since the arrival counter last rose, which shows that the
+    /// counter misses jobs.
+    fn watch_backlog_growth(&mut self, arrived: f64, backlog: f64) {
+        if arrived <= 0.0 {
+            self.has_backlog_grown |= self.backlog_without_arrivals.is_some_and(|earlier| backlog > earlier);
+            self.backlog_without_arrivals = Some(backlog);
+        } else {
+            self.has_backlog_grown = false;
+            self.backlog_without_arrivals = None;
         }
     }
 
@@ -210,28 +227,38 @@ impl Totals {
     fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
         let most_running = self.running.map_or(0.0, |(_, most)| most);
         let slots = self.capacity.max(most_running).max(1.0);
+        let have_many_finished = self.finished >= MIN_JOBS;
+
+        let max_plausible_running = COUNT_TOLERANCE * self.capacity + 1.0;
+        if self.running.is_some_and(|(fewest, _)| fewest > max_plausible_running) {
+            return Some(Contradiction::TooManyRunning);
+        }
+
+        // The gauge can miss short jobs, and a constant backlog may be jobs that cannot start.
+        let is_backlog_served = self.has_always_waited && self.has_backlog_changed && have_many_finished;
+        let is_running_always_zero = self.running.is_some() && most_running == 0.0;
+        if is_running_always_zero && is_backlog_served {
+            return Some(Contradiction::NothingRuns);
+        }
+
+        let max_plausible_work = WORK_TOLERANCE * slots * seconds;
+        if self.work > max_plausible_work && self.finished >= slots {
+            return Some(Contradiction::TooMuchWork);
+        }
+        if self.exports_work && self.work <= 0.0 && have_many_finished {
+            return Some(Contradiction::NoWork);
+        }
+        if self.exports_work && self.work > 0.0 && self.finished <= 0.0 && self.arrived >= MIN_JOBS {
+            return Some(Contradiction::NoCompletions);
+        }
+
         // Arrivals and completions may differ by the jobs that are waiting or running.
         let allowed_difference = (backlog - self.first_backlog).abs() + slots;
         let larger = self.arrived.max(self.finished);
         let smaller = self.arrived.min(self.finished);
         // If nothing finishes, the jobs may be long or the engine may hang.
         let has_both_counts = !self.is_partial && self.finished > 0.0 && larger >= MIN_JOBS;
-        // The gauge can miss short jobs, and a constant backlog may be jobs that cannot start.
-        let is_backlog_served =
-            self.has_always_waited && self.has_backlog_changed && self.finished >= MIN_JOBS;
-        if self.running.is_some_and(|(fewest, _)| fewest > COUNT_TOLERANCE * self.capacity + 1.0) {
-            Some(Contradiction::TooManyRunning)
-        } else if self.running.is_some() && most_running == 0.0 && is_backlog_served {
-            Some(Contradiction::NothingRuns)
-        } else if self.work > WORK_TOLERANCE * slots * seconds && self.finished >= slots {
-            Some(Contradiction::TooMuchWork)
-        } else if self.exports_work && self.work <= 0.0 && self.finished >= MIN_JOBS {
-            Some(Contradiction::NoWork)
-        } else if self.exports_work && self.work > 0.0 && self.finished <= 0.0 && self.arrived >= MIN_JOBS {
-            Some(Contradiction::NoCompletions)
-        } else {
-            (has_both_counts && larger > COUNT_TOLERANCE * smaller + allowed_difference)
-                .then_some(Contradiction::Unbalanced)
-        }
+        let is_unbalanced = has_both_counts && larger > COUNT_TOLERANCE * smaller + allowed_difference;
+        is_unbalanced.then_some(Contradiction::Unbalanced)
     }
 }

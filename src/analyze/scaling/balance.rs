@@ -53,18 +53,19 @@ impl Balance {
     /// does not export. `speed` is the number of the model's seconds in one real second.
     pub(super) fn complete(&mut self, now: f64, speed: f64, jobs: JobReadings) -> [IndicatorReading; 4] {
         let completions = jobs.completions.unwrap_or(NEVER_SEEN);
-        let exported = jobs.work.map(|work| self.pair([work, completions]));
+        let exported_work_and_completions = jobs.work.map(|work| self.pair([work, completions]));
         // Nothing can be derived without a gauge of running jobs.
         let Some(running) = jobs.running else {
-            let [work, completions] = exported.unwrap_or([NEVER_SEEN, completions]);
+            let [work, completions] = exported_work_and_completions.unwrap_or([NEVER_SEEN, completions]);
             return [jobs.arrivals.unwrap_or(NEVER_SEEN), work, completions, jobs.backlog];
         };
-        let [arrivals, work, finished] = self.derive(now, speed, completions, jobs.backlog, running);
+        let [derived_arrivals, derived_work, derived_completions] =
+            self.derive(now, speed, completions, jobs.backlog, running);
         // The backlog is useless without the running jobs, so it counts as missing whenever they are.
         let backlog = if running.value().is_some() { jobs.backlog } else { running };
         // An exported series takes precedence over a derived one.
-        let arrivals = jobs.arrivals.unwrap_or(arrivals);
-        let [work, finished] = exported.unwrap_or([work, finished]);
+        let arrivals = jobs.arrivals.unwrap_or(derived_arrivals);
+        let [work, finished] = exported_work_and_completions.unwrap_or([derived_work, derived_completions]);
         [arrivals, work, finished, backlog]
     }
 
@@ -89,8 +90,10 @@ impl Balance {
         [work, jobs].map(|value| IndicatorReading::Held { value, since: UnixMillis::ZERO })
     }
 
-    /// Derives the readings of arrivals, work and completions from the two gauges and the count of finished
-    /// jobs. They are fresh only if this window ends a period, and held otherwise.
+    /// Derives the readings of arrivals, work and completions, in that order, from the gauges of waiting and
+    /// running jobs and the count of finished jobs. They are fresh once the gauges and the count have both
+    /// had a new sample, which ends a period, and held at zero until then. `speed` is the number of the
+    /// model's seconds in one real second.
     fn derive(
         &mut self,
         now: f64,
@@ -115,22 +118,27 @@ impl Balance {
         let Some(waiting) = backlog.value() else { return held() };
         let Some(running) = running.value() else { return held() };
 
-        let census = Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
-        let is_partial = std::mem::take(&mut self.period).is_partial;
+        let current =
+            Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
+        let is_partial = self.period.is_partial;
+        self.period = OpenPeriod::default();
         // The first count after a gap may include jobs from the gap, so it is discarded.
-        let finished = if std::mem::take(&mut self.follows_gap) { 0.0 } else { finished };
-        let earlier = self.census.replace(census);
+        let finished = if self.follows_gap { 0.0 } else { finished };
+        self.follows_gap = false;
+        let earlier = self.census.replace(current);
         // The results are only lower bounds if an input is, or if the period has no known start.
         self.was_partial =
             is_partial || earlier.is_none() || waiting.is_unbounded() || running.is_unbounded();
         let earlier = earlier.unwrap_or(Census { at: now, waiting: 0.0, running: 0.0 });
 
         // Every job that arrived has finished, or has raised one of the gauges.
-        let balance = finished + census.waiting + census.running - earlier.waiting - earlier.running;
+        let balance = finished + current.waiting + current.running - earlier.waiting - earlier.running;
         let arrived = (balance - self.uncounted).at_least_zero();
-        // Jobs that were cancelled are never counted, so they must not hide the arrivals of later periods.
+        // A negative balance is jobs that left the gauges before the counter showed them. It is carried over
+        // for one period only, because cancelled jobs are never counted.
         self.uncounted = (-balance).at_least_zero();
-        self.work += earlier.running.midpoint(census.running) * (now - earlier.at);
+        let mean_running = earlier.running.midpoint(current.running);
+        self.work += mean_running * (now - earlier.at);
         let fresh = |value| IndicatorReading::Fresh(count(value, self.was_partial));
         // Work is of use only with a count of finished jobs, so it accumulates until there is one.
         if is_never_seen(completions) {

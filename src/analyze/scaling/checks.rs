@@ -20,6 +20,8 @@ use quorate_types::Quantity;
 const MISSED_REACTIONS: f64 = 2.0;
 /// The number of windows with work but no finished job that the two counters' different sampling times can explain.
 const SKEWED_WINDOWS: u8 = 2;
+/// The factor by which an estimate of the running jobs may exceed the arrival rate times the job duration.
+const RUNNING_MARGIN: f64 = 2.0;
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Checks {
@@ -78,7 +80,9 @@ impl Checks {
         self.uncounted_windows > SKEWED_WINDOWS
     }
 
-    /// Learns from a window, which `demand` must already include, and returns what the finished jobs show.
+    /// Runs the checks of a scaling goal on one window, which `demand` must already include: whether the
+    /// series agree, whether jobs keep finishing, and whether they start in time. Returns the pace at which
+    /// jobs have recently finished. Corrects `demand.running` if no gauge counts the running jobs.
     pub(super) fn observe(
         &mut self,
         samples: Samples,
@@ -90,7 +94,7 @@ impl Checks {
         self.watch_completions(samples, completions);
 
         // Work in mixed units has no usable value, which the audit must notice like work that stays at zero.
-        let without_work = match (work, completions) {
+        let finished_with_zero_work = match (work, completions) {
             (IndicatorReading::Fresh(seconds), IndicatorReading::Fresh(jobs))
                 if seconds.is_unbounded() && seconds.low <= Quantity::ZERO && !jobs.is_unbounded() =>
             {
@@ -99,7 +103,7 @@ impl Checks {
             _ => None,
         };
         self.audit.observe(
-            Samples { finished: samples.finished.or(without_work), ..samples },
+            Samples { finished: samples.finished.or(finished_with_zero_work), ..samples },
             setting.pool.size * setting.concurrency,
         );
 
@@ -109,8 +113,8 @@ impl Checks {
         if let Some(jobs) = unfinished
             && samples.running.is_none()
         {
-            demand.running =
-                (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).at_least_zero();
+            let ready_slots = setting.pool.ready() * setting.concurrency;
+            demand.running = (jobs - samples.backlog).min(ready_slots).at_least_zero();
         }
         self.update_progress(samples, workload, demand, setting);
         if let IndicatorReading::Fresh(waiting) = backlog {
@@ -130,7 +134,7 @@ impl Checks {
             !self.series.contains(&JobSeries::Completions) || (samples.running.is_some() && is_missing);
     }
 
-    /// Returns what the finished jobs show. `unfinished` is the number of jobs that wait or run, if it is
+    /// Returns the recent pace of finished jobs. `unfinished` is the number of jobs that wait or run, if
     /// counted. Also lowers the running jobs in `demand` if they are only an estimate and no job waits.
     fn estimate_pace(
         &mut self,
@@ -140,7 +144,7 @@ impl Checks {
         setting: Setting<'_>,
     ) -> Pace {
         let estimate = self.estimate_running(samples, demand, setting);
-        let is_running_counted = samples.running.or(unfinished).is_some();
+        let is_running_counted = samples.running.is_some() || unfinished.is_some();
         let mut pace = self.progress.pace(if is_running_counted { demand.running } else { estimate });
         if samples.running.is_none() && !self.progress.has_lasting_backlog(demand.backlog) {
             // Jobs that are only believed to run are no reason to add workers.
@@ -149,7 +153,8 @@ impl Checks {
         }
         if !is_running_counted && demand.backlog <= 0.0 {
             // While jobs waited, workers that had not started yet may have been counted as busy.
-            demand.running = demand.running.min(estimate.max(2.0 * demand.fast_rate * demand.duration()));
+            let plausible_for_arrivals = RUNNING_MARGIN * demand.fast_rate * demand.duration();
+            demand.running = demand.running.min(estimate.max(plausible_for_arrivals));
         }
         pace
     }
@@ -165,10 +170,16 @@ impl Checks {
         let WorkloadReadings { work, completions, backlog } = workload;
         let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
         let has_work = work.value().is_some_and(|seconds| seconds.low > Quantity::ZERO);
+        if self.is_count_frozen() {
+            self.progress.interrupt();
+            return;
+        }
+        // A work counter rises only when jobs end, so this is no stall, whatever the count is.
+        let have_uncounted_jobs_finished = !samples.has_running_work && has_work && !has_risen(completions);
+        if have_uncounted_jobs_finished {
+            return;
+        }
         match completions {
-            _ if self.is_count_frozen() => self.progress.interrupt(),
-            // Rising work shows that jobs finish, whatever the count is.
-            _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
             // There is no new count.
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
@@ -188,24 +199,29 @@ impl Checks {
         }
     }
 
-    /// Returns the jobs that have left the backlog and not finished.
+    /// Updates and returns the estimate of the running jobs, which have left the backlog and not finished. It
+    /// is at most the number of ready slots.
     fn estimate_running(&mut self, samples: Samples, demand: &Demand, setting: Setting<'_>) -> f64 {
-        let (since, backlog, running) = self.estimated.unwrap_or((samples.now, samples.backlog, 0.0));
-        let started = samples.arrivals.unwrap_or(0.0) - (samples.backlog - backlog);
-        let earlier = demand.decay_running(running, samples.now - since, setting.wait);
+        let (estimated_at, earlier_backlog, earlier_running) =
+            self.estimated.unwrap_or((samples.now, samples.backlog, 0.0));
+        let backlog_growth = samples.backlog - earlier_backlog;
+        let started = samples.arrivals.unwrap_or(0.0) - backlog_growth;
+        let carried_over = demand.decay_running(earlier_running, samples.now - estimated_at, setting.wait);
         let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
-        let running =
-            (earlier + started - finished).min(setting.pool.ready() * setting.concurrency).at_least_zero();
+        let ready_slots = setting.pool.ready() * setting.concurrency;
+        let running = (carried_over + started - finished).min(ready_slots).at_least_zero();
         self.estimated = Some((samples.now, samples.backlog, running));
         running
     }
 
-    /// Tracks for how long the goal has been missed (ANA-G11).
+    /// Tracks since when jobs have waited longer than the goal allows, and sets `keeps_missing` once the pool
+    /// has had the time to catch up (ANA-G11). `waiting` is the number of waiting jobs.
     fn watch_wait(&mut self, waiting: f64, demand: &Demand, setting: Setting<'_>) {
         let Setting { now, wait, startup, .. } = setting;
         let late_from = if self.lacks_completions {
             // The ages of the jobs are unknown, but each has a slot, so few should be waiting.
-            (2.0 * waiting > demand.running).then_some(now + wait)
+            let exceeds_half_of_running = 2.0 * waiting > demand.running;
+            exceeds_half_of_running.then_some(now + wait)
         } else {
             // Jobs start in order. If more wait than arrived within the allowed wait, the oldest is late.
             (waiting >= demand.arrivals_since(now - wait) + 1.0).then_some(now)

@@ -129,6 +129,8 @@ impl Demand {
     }
 
     /// Returns the duration of a job with the brake as it is now, as a fraction of that at full quality.
+    ///
+    /// The brake is a switch that makes jobs cheaper. The fraction is 1 while it is off or unmeasured.
     pub(super) fn cost_share(&self) -> f64 {
         if !self.is_braked {
             return 1.0;
@@ -190,13 +192,17 @@ impl Demand {
     /// the allowed wait, and `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
         let Samples { now, arrivals, is_partial, finished, backlog, .. } = samples;
-        let previous_sample = if arrivals.is_some() { self.sampled_at.replace(now) } else { None };
-        let passed = previous_sample.map(|before| now - before);
+        // The seconds between two samples of the arrivals, if this window has the second one.
+        let mut passed = None;
+        if arrivals.is_some() {
+            passed = self.sampled_at.map(|before| now - before);
+            self.sampled_at = Some(now);
+        }
         self.interval = passed.filter(|seconds| *seconds > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
 
         if let Some((jobs, work)) = finished {
-            // Just after the brake has changed, the finished jobs are of both kinds and would distort the
-            // mean.
+            // Just after the brake has changed, full-quality and cheaper jobs finish together, which would
+            // distort the mean.
             let is_mixed = std::mem::take(&mut self.is_mixed);
             if !is_mixed || !self.has_duration() {
                 self.add_finished(jobs, work);
@@ -224,13 +230,21 @@ impl Demand {
             self.fast_rate = jobs / FIRST_INTERVAL;
         }
 
-        let started = arrivals.unwrap_or(0.0) - (backlog - self.backlog);
-        let earlier = self.decay_running(self.running, passed.unwrap_or(0.0), wait);
-        let running = earlier + started - finished.map_or(0.0, |(jobs, _)| jobs);
+        self.update_running(samples, passed.unwrap_or(0.0), wait, ready);
+    }
+
+    /// Updates the numbers of running and waiting jobs, `passed` seconds after the previous samples. Without
+    /// a gauge, the running jobs are estimated from those that started and finished, up to `ready_slots`.
+    fn update_running(&mut self, samples: Samples, passed: f64, wait: f64, ready_slots: f64) {
+        let backlog_growth = samples.backlog - self.backlog;
+        let started = samples.arrivals.unwrap_or(0.0) - backlog_growth;
+        let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
+        let running = self.decay_running(self.running, passed, wait) + started - finished;
         // While jobs wait, every ready worker is assumed to be busy.
-        let estimate = if backlog > 0.0 { ready } else { running.at_least_zero().min(ready) };
+        let estimate =
+            if samples.backlog > 0.0 { ready_slots } else { running.at_least_zero().min(ready_slots) };
         self.running = samples.running.unwrap_or(estimate);
-        self.backlog = backlog;
+        self.backlog = samples.backlog;
     }
 
     /// Corrects the first guess of the rate, if its arrivals may cover a `period` with an outage.
@@ -248,8 +262,8 @@ impl Demand {
         running / (1.0 + passed / (RUNNING_DECAY_DURATIONS * self.duration().max(wait)))
     }
 
-    /// Updates the variance and both arrival rates from the jobs in `new`, and records when they arrived.
-    /// `wait` is the allowed wait.
+    /// Updates the variance and both arrival rates from the cohort `new`, the jobs that arrived in one
+    /// period, and stores it. `wait` is the allowed wait in seconds.
     fn add_arrivals(&mut self, new: Cohort, wait: f64) {
         let passed = new.until - new.from;
         let duration = self.duration();
@@ -260,12 +274,14 @@ impl Demand {
             let weight = (passed / measured_before.min(VARIANCE_MEMORY)).min(1.0);
             self.variance += (error * error / passed - self.variance) * weight;
         }
-        for (rate, waits) in [(&mut self.slow_rate, SLOW_RATE_WAITS), (&mut self.fast_rate, FAST_RATE_WAITS)]
-        {
+        // Each rate is a moving average, whose time constant is a number of allowed waits plus one job.
+        let smoothed = |rate: f64, allowed_waits: f64| {
             // A short history shortens the time constant, so that the initial zero does not bias the rate.
-            let time_constant = measured_before.min(waits * wait + duration);
-            *rate += (new.jobs / passed - *rate) * passed / (passed + time_constant);
-        }
+            let time_constant = measured_before.min(allowed_waits * wait + duration);
+            rate + (new.jobs / passed - rate) * passed / (passed + time_constant)
+        };
+        self.slow_rate = smoothed(self.slow_rate, SLOW_RATE_WAITS);
+        self.fast_rate = smoothed(self.fast_rate, FAST_RATE_WAITS);
         self.measured += passed;
 
         // Merge short cohorts, and drop those older than the allowed wait, to keep the state small.

@@ -42,6 +42,8 @@ const SPARE_FRACTION: f64 = 0.1;
 const SPARE_FOR_LONG_JOBS: f64 = 5.5;
 /// The utilization at full quality below which the brake is released.
 const RELEASE_UTILIZATION: f64 = 0.9;
+/// Keeps a divisor positive for workers that are not ready in time.
+const MIN_STARTS_PER_WORKER: f64 = 1e-9;
 
 /// The inputs of a forecast: the current time, the goal's settings and the pool. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +100,8 @@ impl Forecast<'_> {
         self.setting.pace.is_some_and(|pace| pace.backlog_age >= time)
     }
 
-    /// Returns a size that will be safe for some time if jobs arrive at `rate`.
+    /// Returns a number of workers that lets jobs start in time for a while if they arrive at `rate` per
+    /// second, and that also works off the backlog.
     pub(super) fn sufficient_size(&self, rate: f64) -> f64 {
         let drain_time = DRAIN_HORIZON * (self.reaction_time() + self.setting.wait);
         // The lulls of irregular arrivals work off a backlog by themselves, unless they have already failed to.
@@ -111,61 +114,69 @@ impl Forecast<'_> {
         let for_backlog = self
             .load((self.backlog - cleared_by_lulls) / drain_time)
             .min(self.backlog / self.setting.concurrency);
-        let draining = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
-        let workers = self.workers_for(PLANNED_WAIT, HORIZON, rate, ARRIVAL_MARGIN).max(draining);
-        round_up(workers).max(self.smallest_safe_size())
+        let to_drain_backlog = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
+        let to_start_in_time = self.workers_for(PLANNED_WAIT, HORIZON, rate, ARRIVAL_MARGIN);
+        round_up(to_start_in_time.max(to_drain_backlog)).max(self.smallest_safe_size())
     }
 
     /// Returns the size at which each waiting job, and each job that arrives at `rate` within the horizon,
-    /// starts within `wait_fraction` of the allowed wait (ANA-G3). `horizon` is in the unit of [`HORIZON`],
-    /// and `margin` is in standard deviations of the arrivals.
+    /// starts within `wait_fraction` of the allowed wait (ANA-G3). `horizon` is in multiples of the
+    /// reaction time plus the allowed wait, and `margin` is in standard deviations of the arrivals.
     fn workers_for(&self, wait_fraction: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
         let Setting { now, wait, startup, .. } = self.setting;
         let demand = self.demand;
         // Estimates from a short history are unreliable, so aim for a shorter wait at first.
-        let doubt = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
-        let allowed = wait * wait_fraction / (1.0 + (doubt * doubt).min(MAX_DOUBT));
+        let history_shortness = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
+        let target_wait =
+            wait * wait_fraction / (1.0 + (history_shortness * history_shortness).min(MAX_DOUBT));
         // No deadline can be earlier than new workers could meet it.
-        let soonest = PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval);
+        let earliest_deadline = PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval);
         // With the brake on, the waiting jobs are cheaper than those at full quality.
         let cost_fraction = demand.cost_share();
 
         let mut jobs_ahead = self.backlog;
         let mut workers = 0.0_f64;
-        // Jobs start in the order of their arrival, so each cohort waits for all older jobs (ANA-G1).
+        // A cohort is the jobs that arrived in one period. Jobs start in order, so each cohort, from the
+        // newest to the oldest, waits for all older jobs (ANA-G1).
         for cohort in demand.cohorts.iter().rev() {
-            let deadline = cohort.from.midpoint(cohort.until) + allowed - now;
-            workers = workers.max(self.workers_to_start(jobs_ahead * cost_fraction, deadline.max(soonest)));
+            let deadline = cohort.from.midpoint(cohort.until) + target_wait - now;
+            workers = workers
+                .max(self.workers_to_start(jobs_ahead * cost_fraction, deadline.max(earliest_deadline)));
             jobs_ahead = (jobs_ahead - cohort.jobs).at_least_zero();
         }
 
-        let horizon_end = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
-        let deviation = (demand.variance * (horizon_end - allowed).min(self.reaction_time())).sqrt();
-        let jobs = self.backlog * cost_fraction + rate * (horizon_end - allowed) + margin * deviation;
+        let horizon_end = (horizon * (self.reaction_time() + wait)).max(earliest_deadline).max(target_wait);
+        // Jobs that arrive within this time must start before the horizon ends.
+        let arrival_seconds = horizon_end - target_wait;
+        let deviation = (demand.variance * arrival_seconds.min(self.reaction_time())).sqrt();
+        let jobs = self.backlog * cost_fraction + rate * arrival_seconds + margin * deviation;
         // The jobs that remain are older than every cohort, so they are already late.
-        let for_late_jobs = self.workers_to_start(jobs_ahead * cost_fraction, soonest);
+        let for_late_jobs = self.workers_to_start(jobs_ahead * cost_fraction, earliest_deadline);
         let for_horizon = self.workers_to_start(jobs, horizon_end);
         workers.max(for_late_jobs).max(for_horizon)
     }
 
-    /// Returns the size at which this many jobs start within the given time. A busy worker starts a job whenever
-    /// it finishes one, and any other worker starts one as soon as it is ready.
+    /// Returns the number of workers needed to start `jobs` jobs in the next `within` seconds. A busy worker
+    /// starts a job whenever it finishes one. Any other worker also starts one as soon as it is ready, which
+    /// counts as one more job duration.
     fn workers_to_start(&self, jobs: f64, within: f64) -> f64 {
         let Setting { now, startup, concurrency, pool, .. } = self.setting;
         let duration = self.demand.duration();
-        let busy = (self.demand.running / concurrency).min(pool.ready());
+        let busy_workers = (self.demand.running / concurrency).min(pool.ready());
         let busy_duration = self.setting.pace.map_or(duration, |pace| duration.max(pace.busy_duration));
-        let finishing = busy * concurrency * within / busy_duration;
+        let expected_to_finish = busy_workers * concurrency * within / busy_duration;
         // Fewer jobs than expected may finish, by about the square root of their number.
-        let mut jobs_left = jobs + finishing.sqrt().min(finishing).min(jobs);
-        // Each group is a number of workers, and the time in which each of them can start jobs.
-        let starting = pool
-            .starting
-            .iter()
-            .map(|increase| (increase.workers, within - (increase.at + startup - now) + duration));
-        let ready = [(busy, within * (duration / busy_duration)), (pool.ready() - busy, within + duration)];
-        let groups = ready.into_iter().chain(starting);
-        let starts_per_worker = |time: f64| (concurrency * time / duration).max(1e-9);
+        let mut jobs_left = jobs + expected_to_finish.sqrt().min(expected_to_finish).min(jobs);
+
+        // Each group is a number of workers, and the seconds in which each of them can start jobs.
+        let busy = (busy_workers, within * (duration / busy_duration));
+        let idle = (pool.ready() - busy_workers, within + duration);
+        let starting = pool.starting.iter().map(|increase| {
+            let ready_in = increase.at + startup - now;
+            (increase.workers, within - ready_in + duration)
+        });
+        let groups = [busy, idle].into_iter().chain(starting);
+        let starts_per_worker = |time: f64| (concurrency * time / duration).max(MIN_STARTS_PER_WORKER);
 
         // Fill the existing groups in order. Whatever is left needs new workers, which must start up first.
         let mut workers = 0.0;
@@ -185,12 +196,16 @@ impl Forecast<'_> {
         let Setting { wait, is_braked, .. } = self.setting;
         let demand = self.demand;
         // Only the part of the reaction time that exceeds the allowed wait needs workers in advance.
-        let load = self.load(demand.slow_rate.max(demand.fast_rate))
-            * (1.0 - wait / self.reaction_time()).at_least_zero();
-        let for_long_jobs = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
-        let spare = (for_long_jobs * (load / self.setting.concurrency).sqrt())
-            .max(SPARE_FRACTION * load)
-            .max(SPARE_WORKERS.min(load));
+        let uncovered_fraction = (1.0 - wait / self.reaction_time()).at_least_zero();
+        let load = self.load(demand.slow_rate.max(demand.fast_rate)) * uncovered_fraction;
+
+        // Spare workers follow the square root of the load, in full for jobs longer than the allowed wait.
+        let long_job_factor = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
+        let spare_for_long_jobs = long_job_factor * (load / self.setting.concurrency).sqrt();
+        let proportional_spare = SPARE_FRACTION * load;
+        let min_spare = SPARE_WORKERS.min(load);
+        let spare = spare_for_long_jobs.max(proportional_spare).max(min_spare);
+
         // With the brake on, the pool must grow just past the size at which the brake is released.
         let to_release =
             if is_braked { self.load(demand.fast_rate) / RELEASE_UTILIZATION + RELEASE_MARGIN } else { 0.0 };

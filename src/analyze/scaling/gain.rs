@@ -48,6 +48,12 @@ const DRAIN_DURATIONS: f64 = 1.5;
 const MAX_DRAIN: f64 = 180.0;
 /// The time between the first trial and the last, in seconds.
 const TRIAL_INTERVAL: f64 = 3600.0;
+/// The number of probes in a row that must help before the next ones grow faster.
+const SUCCESSES_UNTIL_FAST_PROBES: u8 = 2;
+/// The factor for [`Period::deviation`] that tests against an unchanged throughput.
+const SAME_THROUGHPUT: f64 = 1.0;
+/// The time that is left for a new measurement before a probe, in the times that one takes.
+const REMEASURE_MARGIN: f64 = 1.5;
 
 /// A limit on the size, because more workers did not help.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -162,7 +168,7 @@ impl ScaleUpEvaluator {
         let calm = self.calm?;
         let has_grown_far = period.workers >= COLLAPSE_GROWTH * calm.workers;
         let has_collapsed =
-            calm.is_reliable() && has_grown_far && calm.deviation(period, 1.0) <= -SIGNIFICANCE;
+            calm.is_reliable() && has_grown_far && calm.deviation(period, SAME_THROUGHPUT) <= -SIGNIFICANCE;
         has_collapsed.then_some(calm)
     }
 
@@ -182,8 +188,9 @@ impl ScaleUpEvaluator {
             || matches!(self.check, Check::Trial(trial) if since < trial.drained_at(pool))
     }
 
-    /// Returns the largest size that is allowed now, if `wanted` exceeds it. Raises that limit when a probe is
-    /// due (ANA-L5).
+    /// Returns the largest pool size that is allowed now, if `wanted` exceeds it. The limit comes from a
+    /// known bottleneck, or from a suspected one that is still being checked. A probe, when due, raises a
+    /// known limit to test whether more workers help again (ANA-L5).
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
         self.was_enough = wanted <= pool.size;
         match self.check {
@@ -198,33 +205,48 @@ impl ScaleUpEvaluator {
             Check::None | Check::Pause(_) | Check::Trial(_) | Check::Cooldown(_) => {}
         }
 
-        // A probe raises the limit on trial. None starts while a larger size is still being judged.
-        let is_probe_due = self.larger_since.is_none()
-            && self.bottleneck.is_some_and(|bottleneck| now >= bottleneck.probe_at);
+        // No probe starts while a larger size is still being judged.
+        if self.larger_since.is_none() {
+            self.start_probe_if_due(now, wanted, pool, startup);
+        }
+        let limit = match self.bottleneck {
+            Some(bottleneck) => Some(bottleneck.limit),
+            None => self.check.suspicion().map(|suspicion| suspicion.size),
+        };
+        limit.filter(|limit| wanted > *limit)
+    }
+
+    /// Once a probe is due, raises the bottleneck's limit to test whether more workers help again, or forgets
+    /// the bottleneck if its limit no longer holds the pool back. `wanted` is the size that the load needs.
+    fn start_probe_if_due(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) {
+        let Some(bottleneck) = self.bottleneck.as_mut().filter(|bottleneck| now >= bottleneck.probe_at)
+        else {
+            return;
+        };
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
         // bottleneck.
-        self.bottleneck.take_if(|bottleneck| {
-            is_probe_due && (wanted <= bottleneck.limit || pool.size < bottleneck.limit)
-        });
-        if let Some(bottleneck) = &mut self.bottleneck
-            && is_probe_due
-        {
-            let growth = if bottleneck.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
-            // A pool that has not shrunk since the limit was set is probed from its actual size.
-            let from = if pool.changed_at < bottleneck.rejected_at { pool.size } else { bottleneck.limit };
-            bottleneck.limit = (from * growth).ceil();
-            bottleneck.probe_at = now + probe_interval(startup);
-            self.larger_since = Some(now);
+        if wanted <= bottleneck.limit || pool.size < bottleneck.limit {
+            self.bottleneck = None;
+            return;
         }
-        let limit = self
-            .bottleneck
-            .map(|bottleneck| bottleneck.limit)
-            .or(self.check.suspicion().map(|suspicion| suspicion.size));
-        limit.filter(|limit| wanted > *limit)
+        let growth = if bottleneck.successes >= SUCCESSES_UNTIL_FAST_PROBES {
+            FAST_PROBE_GROWTH
+        } else {
+            PROBE_GROWTH
+        };
+        // A pool that has not shrunk since the limit was set is probed from its actual size.
+        let from = if pool.changed_at < bottleneck.rejected_at { pool.size } else { bottleneck.limit };
+        bottleneck.limit = (from * growth).ceil();
+        bottleneck.probe_at = now + probe_interval(startup);
+        self.larger_since = Some(now);
     }
 
     /// Judges whether added workers helped, by comparing `period` with an earlier measurement. `saturated`
     /// means that jobs were waiting throughout. Otherwise the period can only show that workers helped.
+    ///
+    /// The reference is the last measurement before workers were added. The calm period is the last one in
+    /// which the pool had enough workers. Returns `Undecided` if `period` must grow longer, and `Done(None)`
+    /// if it is used up without a verdict.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
         if let Check::Trial(trial) = self.check {
             return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
@@ -256,7 +278,9 @@ impl ScaleUpEvaluator {
         Judgement::Done(None)
     }
 
-    /// Compares a measurement at the trial's size with the one that led to the trial.
+    /// Judges a trial, which halved the pool, by comparing `period` at the half size with `trial.crowded` at
+    /// the full size. Limits the pool if the removed workers had not helped. Returns `Undecided` while the
+    /// difference may be noise.
     fn conclude(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
         match trial.verdict(period) {
             Some(Verdict::Helped) => {
@@ -269,7 +293,8 @@ impl ScaleUpEvaluator {
                 let before = trial.suspicion.before;
                 // Half of the workers did about as well, which confirms the bottleneck.
                 let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
-                // The jobs may have become shorter during the trial. The throughput then falls from the trial's.
+                // Shorter jobs during the trial would look the same. Keep its measurement, so that the limit
+                // is lifted if the throughput falls below it.
                 if let Some(bottleneck) = &mut self.bottleneck {
                     bottleneck.crowded = Some(period);
                 }
@@ -280,6 +305,8 @@ impl ScaleUpEvaluator {
     }
 
     /// Ends a second comparison whose measurements cannot be trusted. A trial that ends this way does not count.
+    ///
+    /// A trial halves the pool to test a suspected bottleneck, and a pause only stops its growth.
     pub(super) fn abandon_check(&mut self, now: f64) {
         match self.check {
             // A cooldown that has already ended lets the last trial be repeated at once.
@@ -304,6 +331,9 @@ impl ScaleUpEvaluator {
     }
 
     /// Decides whether the workers that were added since `reference` raised the throughput (ANA-L3).
+    ///
+    /// `saturated` means that jobs were waiting throughout `period`. Returns `Undecided` if `period` must
+    /// grow longer, and `Done(None)` if it is used up without a verdict.
     fn compare(
         &mut self,
         reference: Period,
@@ -314,15 +344,16 @@ impl ScaleUpEvaluator {
         let Context { now, pool, .. } = context;
         let requested_growth = pool.size / reference.workers.max(1.0);
         let growth = reference.growth(period);
-        self.larger_since = (requested_growth >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
-        let are_new_workers_busy = growth >= JUDGED_GROWTH && self.larger_since.is_some();
+        let is_pool_larger = requested_growth >= JUDGED_GROWTH;
+        self.larger_since = if is_pool_larger { self.larger_since.or(Some(now)) } else { None };
+        let are_new_workers_busy = is_pool_larger && growth >= JUDGED_GROWTH;
 
         // The throughput rose enough. With a known bottleneck, the rise must also stand out from noise.
         if are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN {
             let may_be_chance = saturated
                 && self.bottleneck.is_some()
                 && !self.is_long_probe(reference, period)
-                && reference.deviation(period, 1.0) < NOISE;
+                && reference.deviation(period, SAME_THROUGHPUT) < NOISE;
             if may_be_chance {
                 return Judgement::Undecided;
             }
@@ -331,6 +362,7 @@ impl ScaleUpEvaluator {
         if !saturated {
             return Judgement::Done(None); // Without waiting jobs, the throughput only measures the arrivals.
         }
+        // An earlier comparison showed no gain either, and paused the growth until this one.
         if let Check::Pause(Suspicion { before, .. }) = self.check {
             return Judgement::Done(self.compare_again(before, reference, period, context));
         }
@@ -352,8 +384,9 @@ impl ScaleUpEvaluator {
         patience(startup) * f64::from(1_u32 << self.doublings.min(MAX_PATIENCE_DOUBLINGS))
     }
 
-    /// Handles a measurement that shows no new workers. Keeps the reference up to date, and rejects added
-    /// workers once they are overdue.
+    /// Handles a `period` in which no more workers were busy than in `reference`, the measurement from before
+    /// any were added. Keeps the reference up to date. Returns a verdict only if added workers are overdue,
+    /// and then limits the pool.
     fn await_new_workers(
         &mut self,
         reference: Period,
@@ -364,7 +397,7 @@ impl ScaleUpEvaluator {
         let is_overdue = self.larger_since.is_some_and(|since| now - since >= self.time_to_begin(startup));
         if !is_overdue {
             if period.is_reliable() {
-                self.follow(now, period, reference);
+                self.update_reference(now, period, reference);
             }
             return None;
         }
@@ -380,6 +413,9 @@ impl ScaleUpEvaluator {
 
     /// Judges new workers that are busy, but raised the throughput too little. `growth` is the factor by
     /// which the workers have grown since `reference`.
+    ///
+    /// Returns `Undecided` while the shortfall may be noise. Otherwise limits the pool, or pauses its growth
+    /// without a verdict. A probe is a test of a size above a known bottleneck's limit.
     fn judge_low_gain(
         &mut self,
         reference: Period,
@@ -405,8 +441,9 @@ impl ScaleUpEvaluator {
         Judgement::Done(None)
     }
 
-    /// Makes the second comparison, after a first one showed no gain. `before` is the measurement from before
-    /// the workers were added.
+    /// Makes the second comparison, after a first one showed no gain from added workers. `before` is the
+    /// measurement from before they were added, `reference` the previous one and `period` the newest. Returns
+    /// a verdict if the comparison settles whether they helped.
     fn compare_again(
         &mut self,
         before: Period,
@@ -421,7 +458,7 @@ impl ScaleUpEvaluator {
             return None;
         }
         if self.was_enough {
-            // The pool keeps up with its load, so a step back could only do harm.
+            // The pool keeps up with its load, so removing workers could only do harm.
             self.start_over();
             return None;
         }
@@ -433,7 +470,9 @@ impl ScaleUpEvaluator {
         }
     }
 
-    /// Records that added workers helped. Returns no verdict if the newest ones were not part of the measurement.
+    /// Records that added workers helped: from `before` to `period`, the workers grew by the factor `growth`
+    /// and the throughput followed. Returns `Helped`, or `None` if further workers are still starting and so
+    /// were not measured.
     fn accept(
         &mut self,
         before: Period,
@@ -443,19 +482,23 @@ impl ScaleUpEvaluator {
     ) -> Option<Verdict> {
         let now = context.now;
         let pool = context.pool;
-        // The larger pool's measurement becomes the reference for the next increase.
-        let workers = before.workers.max(1.0);
+
         self.start_over();
         self.gain = Some(before.gain_per_worker(period));
-        // Just after workers start, the finished work understates their number, because short jobs finish first.
-        let workers = (workers * growth.max(period.throughput() / before.throughput())).min(pool.size);
+
+        // The larger pool's measurement becomes the reference for the next increase. Short jobs finish first,
+        // so `growth` may understate the new workers, and the rise in throughput is used if it is larger.
+        let throughput_growth = period.throughput() / before.throughput();
+        let workers = (before.workers.max(1.0) * growth.max(throughput_growth)).min(pool.size);
         let reference = Period { workers, ..period };
         self.reference = reference.is_reliable().then_some(reference);
-        // With a bottleneck, this was a probe that helped, so schedule the next one.
+
+        // With a bottleneck, this was a probe: a test of a size above its limit. Schedule the next one.
         if let Some(bottleneck) = &mut self.bottleneck {
             bottleneck.failures = 0;
             // A partial gain shows that the pool is near its next bottleneck.
-            let gain = before.gain(period, growth.max(period.busy() / before.busy()));
+            let busy_growth = period.busy() / before.busy();
+            let gain = before.gain(period, growth.max(busy_growth));
             if gain >= FULL_GAIN {
                 bottleneck.probe_at = now;
                 bottleneck.successes = bottleneck.successes.saturating_add(1);
@@ -467,7 +510,9 @@ impl ScaleUpEvaluator {
         pool.starting.is_empty().then_some(Verdict::Helped)
     }
 
-    /// Limits the pool after added workers did not help, or starts a trial if that limit would be far below its size.
+    /// Limits the pool after the workers that were added between `before` and `period` did not help, and
+    /// returns that verdict. If the limit would be below half of the pool's size, may instead start a trial
+    /// at half the size. Returns `None` then, and during the cooldown after a trial.
     fn step_back(
         &mut self,
         before: Period,
@@ -481,11 +526,13 @@ impl ScaleUpEvaluator {
         if cooldown.is_some_and(|until| context.now < until) {
             return None;
         }
-        let shrunk_by = context.now + patience(context.startup);
-        let trial =
-            Trial { is_last: cooldown.is_some(), ..Trial::new(before, period, shrunk_by, context.pool) };
+        let shrink_deadline = context.now + patience(context.startup);
+        // Only one more trial follows a cooldown.
+        let is_last = cooldown.is_some();
+        let trial = Trial { is_last, ..Trial::new(before, period, shrink_deadline, context.pool) };
+        let is_limit_below_half = limit < trial.suspicion.size;
         // Long jobs look like a bottleneck at one size, so try half of the workers before removing more.
-        if context.expects_long_jobs && self.bottleneck.is_none() && limit < trial.suspicion.size {
+        if context.expects_long_jobs && self.bottleneck.is_none() && is_limit_below_half {
             self.start_over();
             self.check = Check::Trial(trial);
             return None;
@@ -503,7 +550,10 @@ impl ScaleUpEvaluator {
         (before, (before.workers.max(1.0) * throughput_ratio(before, period)).round())
     }
 
-    /// Limits the pool (ANA-L4). `growth` is `None` if the added workers never began to work.
+    /// Records a bottleneck that limits the pool, because the workers that were added between `before` and
+    /// `period` did not help (ANA-L4). Schedules a probe, which will test a larger size again. `growth` is
+    /// the factor by which the working workers grew, or `None` if the added ones never started. Always
+    /// returns `DidNotHelp`.
     fn reject(
         &mut self,
         before: Period,
@@ -515,22 +565,24 @@ impl ScaleUpEvaluator {
         let (before, limit) = self.best_size(before, period);
         self.start_over();
         self.check = Check::None;
-        self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
-        // Workers that never began may only be slow to start, so the next ones get twice the time.
-        self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
+        let have_started = growth.is_some();
+        self.gain = Some(if have_started { before.gain_per_worker(period) } else { 0.0 });
+        // Workers that never started may only be slow, so the next ones get twice the time.
+        self.doublings = if have_started { 0 } else { self.doublings.saturating_add(1) };
 
         let failures = self.bottleneck.map_or(0, |bottleneck| bottleneck.failures.saturating_add(1));
         let drained_at = now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN);
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
-        let remeasured_at = drained_at + (1.5 * period.seconds_to_measure(limit)).min(patience(startup));
+        let remeasured_at =
+            drained_at + (REMEASURE_MARGIN * period.seconds_to_measure(limit)).min(patience(startup));
         let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
-        // Keep the first crowded measurement, to check later whether the step back cost throughput.
-        let was_crowded = growth.is_some() && self.bottleneck.is_none();
+        // Keep the first measurement with too many workers, to check later whether the limit cost throughput.
+        let was_crowded = have_started && self.bottleneck.is_none();
         self.bottleneck = Some(Bottleneck {
             best: limit,
             limit,
             probe_at: remeasured_at.max(now + backoff),
-            have_started: growth.is_some(),
+            have_started,
             rejected_at: now,
             drained_at,
             crowded: was_crowded.then_some(period),
@@ -543,10 +595,10 @@ impl ScaleUpEvaluator {
         Verdict::DidNotHelp
     }
 
-    /// Updates the reference from a measurement without a noticeable number of new workers. Lifts the limit,
-    /// or brings the next probe forward, if the throughput calls for that.
-    fn follow(&mut self, now: f64, period: Period, reference: Period) {
-        let deviation = reference.deviation(period, 1.0);
+    /// Updates the reference, the measurement that a larger pool is compared with, from a `period` without a
+    /// noticeable number of new workers. Then checks whether a known bottleneck still holds.
+    fn update_reference(&mut self, now: f64, period: Period, reference: Period) {
+        let deviation = reference.deviation(period, SAME_THROUGHPUT);
         // Added workers are beginning to work, and must not become part of their own reference.
         if reference.growth(period) > MAX_SIMILAR_RATIO && self.larger_since.is_some() {
             return;
@@ -561,16 +613,23 @@ impl ScaleUpEvaluator {
             self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
         }
 
+        self.review_bottleneck(now, deviation);
+    }
+
+    /// Lifts the bottleneck's limit if it has cost throughput, or tests a larger size at once if the
+    /// throughput has risen. `deviation` is that rise, in standard deviations. `crowded` is the measurement
+    /// with too many workers that led to the limit.
+    fn review_bottleneck(&mut self, now: f64, deviation: f64) {
         let Some(bottleneck) = &mut self.bottleneck else { return };
         let Some(current_reference) = self.reference else { return };
         let did_help = |crowded: Period| {
             let growth = current_reference.growth(crowded);
             growth >= JUDGED_GROWTH
                 && current_reference.gain(crowded, growth) >= FULL_GAIN
-                && current_reference.deviation(crowded, 1.0) >= NOISE
+                && current_reference.deviation(crowded, SAME_THROUGHPUT) >= NOISE
         };
         if bottleneck.crowded.is_some_and(did_help) {
-            // The throughput fell with the step back, so the jobs had become longer for another reason.
+            // The throughput fell with the limit, so the jobs had become longer for another reason.
             self.bottleneck = None;
             self.calm = None;
         } else if deviation >= RISE_SIGNIFICANCE {
@@ -582,7 +641,7 @@ impl ScaleUpEvaluator {
 
 /// Returns the factor by which the throughput has risen, or 1 if the rise may be noise.
 fn throughput_ratio(before: Period, period: Period) -> f64 {
-    if before.deviation(period, 1.0) >= RISE_SIGNIFICANCE {
+    if before.deviation(period, SAME_THROUGHPUT) >= RISE_SIGNIFICANCE {
         period.throughput() / before.throughput()
     } else {
         1.0

@@ -22,6 +22,10 @@ const MAX_KEEP: f64 = 1800.0;
 const BAND: f64 = 0.3;
 const BAND_MEMORY: f64 = 4.0;
 const MAX_KEPT_SIZES: usize = 32;
+/// The estimate of the running jobs from which at least one job counts as running.
+const MIN_RUNNING_JOBS: f64 = 0.5;
+/// The load, in workers, below which a pool counts as unused.
+const NEGLIGIBLE_LOAD: f64 = 1e-6;
 
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Decision {
@@ -40,68 +44,82 @@ pub(super) struct GoalController {
 }
 
 impl GoalController {
-    /// Decides the pool's size and the brake for a backlog between `least` and `most`. Workers are added for
-    /// the lower bound and removed for the upper one, and none are removed if there is no upper one.
-    pub(super) fn decide(&mut self, setting: Setting<'_>, least: f64, most: Option<f64>) -> Decision {
+    /// Decides the pool's size, and whether the brake (a switch that makes jobs cheaper) is on. Workers are
+    /// added for the lower bound of the backlog and removed for the upper one. None are removed if there is
+    /// no upper bound.
+    pub(super) fn decide(
+        &mut self,
+        setting: Setting<'_>,
+        min_backlog: f64,
+        max_backlog: Option<f64>,
+    ) -> Decision {
         let demand = &self.demand;
         let size = setting.pool.size;
-        let low = Forecast { demand, setting, backlog: least };
-        let high = Forecast { backlog: most.unwrap_or(least), ..low };
-        let is_stalled = least > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
-        let sufficient = size_to_keep(high, least, most, is_stalled);
+        let low = Forecast { demand, setting, backlog: min_backlog };
+        let high = Forecast { backlog: max_backlog.unwrap_or(min_backlog), ..low };
+        let is_stalled = min_backlog > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
+        let sufficient = size_to_keep(high, min_backlog, max_backlog, is_stalled);
         // ANA-G6: the brake changes only if the whole range of the backlog calls for it.
-        let brakes = if setting.is_braked { most.is_none() || !high.may_release() } else { low.must_brake() };
+        let brakes =
+            if setting.is_braked { max_backlog.is_none() || !high.may_release() } else { low.must_brake() };
         let expected_wait = low.expected_wait();
 
-        let is_short = low.smallest_safe_size() > size;
-        // A pool that changes often keeps its workers for long, so adding some would be costly.
+        let is_too_small = low.smallest_safe_size() > size;
+        // Add workers for a backlog that does not go away. A pool that changes often is exempt, because it
+        // would keep them for long.
         let must_drain = low.has_standing_backlog()
             && expected_wait > setting.wait / 2.0
             && setting.pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP
             && low.sufficient_size(low.lasting_rate()) > size;
-        let grown = low.sufficient_size(demand.slow_rate + low.lasting_rise());
+        let grown_size = low.sufficient_size(demand.slow_rate + low.lasting_rise());
         // ANA-G9: in a stall, the job duration is unknown, so every job gets a slot.
         let stall_minimum = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
 
         // ANA-G9: a pool with running jobs does not shrink below one more slot than they use.
         let running = setting.pace.map_or(0.0, |pace| pace.known_running);
-        let with_free_slot =
-            if running >= 0.5 { ((running.round() + 1.0) / setting.concurrency).ceil() } else { 0.0 };
-        let kept = self.keep(setting, sufficient).max(with_free_slot);
+        let with_free_slot = if running >= MIN_RUNNING_JOBS {
+            ((running.round() + 1.0) / setting.concurrency).ceil()
+        } else {
+            0.0
+        };
+        let shrunk_size = self.largest_recent_size(setting, sufficient).max(with_free_slot);
         // Small decreases are skipped, above all just after a change, to keep the number of changes low.
-        let band = BAND / (1.0 + (setting.now - setting.pool.changed_at) / (BAND_MEMORY * setting.wait));
-        let size = if is_short || must_drain {
-            grown
-        } else if kept < size * (1.0 - band) {
-            kept
+        let unchanged_for = setting.now - setting.pool.changed_at;
+        let min_decrease_fraction = BAND / (1.0 + unchanged_for / (BAND_MEMORY * setting.wait));
+        let size = if is_too_small || must_drain {
+            grown_size
+        } else if shrunk_size < size * (1.0 - min_decrease_fraction) {
+            shrunk_size
         } else {
             size
         };
         Decision { size: size.max(stall_minimum), brakes, expected_wait }
     }
 
-    /// Asks for a slot for each running or waiting job. The bounds of their number are used as in [`Self::decide`].
+    /// Decides on one slot for each running or waiting job, for a pool whose finished jobs are not counted.
+    /// Workers are added for `min_jobs` and removed for `max_jobs`. None are removed if `max_jobs` is `None`.
     pub(super) fn decide_without_counts(
         &mut self,
         setting: Setting<'_>,
-        least: f64,
-        most: Option<f64>,
+        min_jobs: f64,
+        max_jobs: Option<f64>,
     ) -> Decision {
         let workers = |jobs: f64| (jobs / setting.concurrency).ceil();
-        let kept = self.keep(setting, most.map_or(setting.pool.size, workers));
-        let size = kept.min(setting.pool.size).max(workers(least));
+        let recently_needed = self.largest_recent_size(setting, max_jobs.map_or(setting.pool.size, workers));
+        let size = recently_needed.min(setting.pool.size).max(workers(min_jobs));
         // No wait can be predicted, so the brake is never engaged, and is released once every job has a ready slot.
-        let brakes = setting.is_braked && most.is_none_or(|jobs| workers(jobs) > setting.pool.ready());
+        let brakes = setting.is_braked && max_jobs.is_none_or(|jobs| workers(jobs) > setting.pool.ready());
         Decision { size, brakes, expected_wait: 0.0 }
     }
 
-    /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).
-    fn keep(&mut self, setting: Setting<'_>, size: f64) -> f64 {
+    /// Records that `size` workers suffice now, and returns the largest size that was needed recently, which
+    /// delays shrinking (ANA-G5).
+    fn largest_recent_size(&mut self, setting: Setting<'_>, size: f64) -> f64 {
         let Setting { now, startup, pool, .. } = setting;
         // A pool that has changed often keeps its workers for longer.
         let churn = pool.recent_changes / CHANGES_THAT_DOUBLE_KEEP;
-        let period =
-            (KEEP * startup.max(self.demand.interval) * (1.0 + churn * churn * churn * churn)).min(MAX_KEEP);
+        let churn_factor = 1.0 + churn * churn * churn * churn;
+        let period = (KEEP * startup.max(self.demand.interval) * churn_factor).min(MAX_KEEP);
         // The queue is a sliding maximum: its sizes fall from front to back.
         self.sufficient.retain(|(at, earlier)| *earlier > size && at + period >= now);
         let is_full = self.sufficient.len() >= MAX_KEPT_SIZES;
@@ -115,13 +133,15 @@ impl GoalController {
     }
 }
 
-/// Returns the size below which the pool must not shrink in this window. `least` and `most` are the bounds of
-/// the backlog, and `high` is the forecast for the larger one.
-fn size_to_keep(high: Forecast<'_>, least: f64, most: Option<f64>, is_stalled: bool) -> f64 {
+/// Returns the size below which the pool must not shrink in this window. `high` is the forecast for the
+/// largest known backlog. `max_backlog` is `None` if the backlog has no upper bound.
+fn size_to_keep(high: Forecast<'_>, min_backlog: f64, max_backlog: Option<f64>, is_stalled: bool) -> f64 {
     let Forecast { demand, setting, .. } = high;
     let size = setting.pool.size;
     // Without a job for a long time, the margin for the variance would keep a worker for hours.
-    let is_unused = high.load(demand.fast_rate) < 1e-6 && high.backlog == 0.0 && demand.running < 0.5;
+    let is_unused = high.load(demand.fast_rate) < NEGLIGIBLE_LOAD
+        && high.backlog == 0.0
+        && demand.running < MIN_RUNNING_JOBS;
     let mut sufficient = if is_unused { 0.0 } else { high.sufficient_size(high.lasting_rate()) };
     if demand.duration() > high.reaction_time() {
         // Removing a worker with a long job would save nothing, or would kill the job.
@@ -130,14 +150,17 @@ fn size_to_keep(high: Forecast<'_>, least: f64, most: Option<f64>, is_stalled: b
     if is_stalled {
         sufficient = sufficient.max(workers_for_all_jobs(high));
     }
-    if least > 0.0 && setting.pace.is_some() && demand.running < 0.5 {
+    // `pace` is present from rules 4 on.
+    let do_jobs_fail_to_start =
+        min_backlog > 0.0 && setting.pace.is_some() && demand.running < MIN_RUNNING_JOBS;
+    if do_jobs_fail_to_start {
         // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
         sufficient = sufficient.max(workers_for_all_jobs(high).min(size));
     }
     let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
     // Without an upper bound, enough history or a job duration, nothing shows that fewer workers suffice.
     let is_load_unknown =
-        most.is_none() || demand.measured < setting.startup || (!demand.has_duration() && !is_idle);
+        max_backlog.is_none() || demand.measured < setting.startup || (!demand.has_duration() && !is_idle);
     if is_load_unknown {
         sufficient = sufficient.max(size);
     }

@@ -9,6 +9,9 @@ use super::{
 };
 use quorate_types::{Millis, UnixMillis, format_duration};
 
+/// The factor by which the measured concurrency must differ from the assumed one to be shown.
+const NOTABLE_CONCURRENCY_RATIO: f64 = 1.5;
+
 /// Whether the workers that were last added to a pool raised its throughput (ANA-L3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GainVerdict {
@@ -101,15 +104,15 @@ impl Scaler {
             Model::Capacity { .. } => (None, None),
         };
         let checks = self.model.checks();
+        let expected_ratios = 1.0 / NOTABLE_CONCURRENCY_RATIO..NOTABLE_CONCURRENCY_RATIO;
         LearnedScaling {
             startup: whole_seconds(startup),
             startup_measurements: learner.startup.map_or(0, |(_, count)| count),
             job_duration,
             gain_per_minute: learner.judge.gain.map(|gain| 60.0 * gain * time.speed()),
-            // Only a difference of a factor of 1.5 or more is worth showing.
             unexpected_concurrency: learner
                 .concurrency
-                .filter(|measured| !(1.0 / 1.5..1.5).contains(&(measured / assumed.concurrency))),
+                .filter(|measured| !expected_ratios.contains(&(measured / assumed.concurrency))),
             is_checking: learner.judge.is_checking(),
             limit: self.active_bottleneck().map(|bottleneck| ScalingLimit {
                 size: to_size(bottleneck.limit),

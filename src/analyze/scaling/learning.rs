@@ -30,6 +30,10 @@ const WORK_NOISE_FRACTION: f64 = 0.02;
 const MIN_SIGNAL_TO_NOISE: f64 = 6.0;
 /// The assumed delay of a counter that reports work only when its job ends, in job durations.
 const WORK_REPORT_DELAY: f64 = 0.75;
+/// The number of jobs that should have finished before a pool that finishes hardly any counts as stalled.
+const STALL_JOBS: f64 = 10.0 * MIN_JOBS;
+/// The time until a changed pool is steady, in multiples of the start-up time plus the job duration.
+const SETTLING_FACTOR: f64 = 2.0;
 
 /// The increases since the pool was last steady, and the work that has been finished since.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -61,6 +65,7 @@ impl Growth {
             if workers == 0.0 || at < finished_at {
                 workers += added;
                 weighted_request_times += added * at;
+                // Solves `sum(added * (finished_at - at)) = extra_work` for `finished_at`.
                 finished_at = (self.extra_work + weighted_request_times) / workers;
             }
         }
@@ -127,17 +132,23 @@ impl Learner {
 
     /// Tracks a change of the pool's size by `change` workers, for measuring the start-up time.
     pub(super) fn record_change(&mut self, pool: &Pool, change: f64) {
+        // A decrease spoils the measurements in progress.
+        if change < 0.0 {
+            self.interrupt();
+            return;
+        }
         let increase = Increase { at: pool.changed_at, workers: change };
+        let earlier_size = pool.size - change;
+        let was_steady = pool.starting.len() == 1; // Only this increase is starting.
+        let is_large = pool.size >= JUDGED_GROWTH * earlier_size; // A small one is lost in the noise.
         match &mut self.growth {
-            // A decrease spoils the measurements in progress.
-            _ if change < 0.0 => self.interrupt(),
             Some(growth) if growth.increases.len() < MAX_INCREASES => growth.increases.push(increase),
-            // Start measuring only at a large increase of a steady pool. A small one is lost in the noise.
-            None if pool.starting.len() == 1 && pool.size >= JUDGED_GROWTH * (pool.size - change) => {
-                let earlier_size = pool.size - change;
+            // There are too many increases to track, so the measurement ends.
+            Some(_) => self.growth = None,
+            None if was_steady && is_large => {
                 self.growth = Some(Growth { earlier_size, increases: vec![increase], extra_work: 0.0 });
             }
-            Some(_) | None => self.growth = None,
+            None => {}
         }
     }
 
@@ -150,11 +161,14 @@ impl Learner {
     pub(super) fn observe(&mut self, samples: Samples, pool: &Pool, assumed: Assumed) -> Option<Verdict> {
         let Samples { now, finished, backlog, .. } = samples;
         let (jobs, work) = finished?;
-        let (since, earlier_backlog, ready) = self.sampled.replace((now, backlog, pool.ready()))?;
+        let previous_samples = self.sampled.replace((now, backlog, pool.ready()));
+        // The first samples only start a period.
+        let (since, earlier_backlog, earlier_ready) = previous_samples?;
         if since >= now {
             return None;
         }
-        let last = Period { seconds: now - since, jobs, work, workers: ready.midpoint(pool.ready()) };
+        let latest =
+            Period { seconds: now - since, jobs, work, workers: earlier_ready.midpoint(pool.ready()) };
         let context = Context {
             now,
             pool,
@@ -162,29 +176,30 @@ impl Learner {
             concurrency: self.concurrency(assumed),
             expects_long_jobs: assumed.expects_long_jobs,
         };
-        self.judge.observe_calm(last, pool);
+        self.judge.observe_calm(latest, pool);
 
         // With a short queue, the workers may have run out of jobs between the two samples.
-        if backlog.min(earlier_backlog) < (jobs / SHORT_QUEUE_DIVISOR).max(1.0) {
+        let is_queue_short = backlog.min(earlier_backlog) < (jobs / SHORT_QUEUE_DIVISOR).max(1.0);
+        if is_queue_short {
             let saturated = false;
-            let judgement = self.judge.judge(last, saturated, context);
+            let judgement = self.judge.judge(latest, saturated, context);
             self.start_over();
             self.sampled = Some((now, backlog, pool.ready()));
             return if let Judgement::Done(verdict) = judgement { verdict } else { None };
         }
 
-        self.measure_startup(now, last, samples.has_running_work, assumed);
+        self.measure_startup(now, latest, samples.has_running_work, assumed);
         // Jobs of removed workers would inflate the smaller pool's throughput.
         if self.judge.is_draining(since, pool) {
             return None;
         }
-        self.period = last.with_earlier(self.period, 1.0);
+        let full_weight = 1.0;
+        self.period = latest.with_earlier(self.period, full_weight);
         let period = self.period;
         let reference_throughput = self.judge.reference_throughput();
         // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
         // look the same until they end.
-        let is_stalled =
-            !assumed.expects_long_jobs && reference_throughput * period.seconds >= 10.0 * MIN_JOBS;
+        let is_stalled = !assumed.expects_long_jobs && reference_throughput * period.seconds >= STALL_JOBS;
         let can_be_judged =
             period.is_reliable() || (is_stalled && period.jobs < MIN_JOBS) || self.judge.ends_trial(period);
         if !can_be_judged {
@@ -203,7 +218,7 @@ impl Learner {
     /// pool shows that, because all of its workers are then busy.
     fn measure_concurrency(&mut self, period: Period, context: Context<'_>, assumed: Assumed) {
         let Context { now, pool, startup, .. } = context;
-        let settled_at = pool.changed_at + 2.0 * (startup + period.duration());
+        let settled_at = pool.changed_at + SETTLING_FACTOR * (startup + period.duration());
         let is_steady =
             settled_at <= now - period.seconds && self.growth.is_none() && self.judge.larger_since.is_none();
         if is_steady && pool.size > 0.0 && period.is_reliable() {
@@ -215,11 +230,15 @@ impl Learner {
     }
 
     /// Derives the start-up time from the work that the added workers have finished so far (ANA-L1).
+    ///
+    /// `last` is the period since the previous samples. `has_running_work` means that its work includes that
+    /// of unfinished jobs.
     fn measure_startup(&mut self, now: f64, last: Period, has_running_work: bool, assumed: Assumed) {
         let concurrency = self.concurrency(assumed);
         let Some(growth) = &mut self.growth else { return };
         let Period { seconds, jobs, work, .. } = last;
-        growth.extra_work += work / concurrency - growth.earlier_size * seconds;
+        let worker_seconds = work / concurrency;
+        growth.extra_work += worker_seconds - growth.earlier_size * seconds;
         let duration = work / jobs.max(1.0);
 
         // Wait until the extra work is measurable, but give up after the longest start-up time.
@@ -236,7 +255,9 @@ impl Learner {
         let measured = now - ideal_finish - report_delay;
 
         // Discard a result that is clearly negative, or that long jobs make too imprecise.
-        if measured > -duration && duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0 {
+        let is_plausible = measured > -duration;
+        let are_jobs_short = duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0;
+        if is_plausible && are_jobs_short {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));
             // The first measurement has half of the weight, and later ones down to a fifth.
             let weight = 1.0 / f64::from(count.min(3) + 2);

@@ -257,10 +257,11 @@ impl Scaler {
         let assumed = self.model.assumed(time);
         self.observe_targets(now, assumed, input.targets)?;
 
-        let jobs = JobReadings::new(
-            self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series),
-            &input,
-        );
+        let series: &[JobSeries] =
+            self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series);
+        let jobs = JobReadings::new(series, &input);
+        // The readings are arrivals, work, completions and backlog. From rules 4 on, missing ones are
+        // derived.
         let readings = match &mut self.model {
             Model::CheckedGoal(_, checks) => checks.balance.complete(now, time.speed(), jobs),
             Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| input.reading(index)),
@@ -279,7 +280,7 @@ impl Scaler {
             learner.interrupt();
         }
 
-        let new = if let Model::Capacity { detector, .. } = &mut self.model {
+        let recommendation = if let Model::Capacity { detector, .. } = &mut self.model {
             let size = detector
                 .observe(moment, arrivals, WorkloadReadings { work, completions, backlog })?
                 .observed?;
@@ -288,12 +289,13 @@ impl Scaler {
             self.pursue_goal(moment, samples, readings, jobs.running.and_then(|running| running.value()))?
         };
 
-        let limit = self.size_limit(now, new.size.low.to_f64(), assumed);
-        // A pause for a second measurement is not reported as a bottleneck.
+        let needed_size = recommendation.size.low;
+        let limit = self.size_limit(now, needed_size.to_f64(), assumed);
+        // A limit that only awaits a second measurement is not reported as a bottleneck.
         let has_bottleneck = limit.is_some() && self.state.learner.judge.bottleneck.is_some();
-        let unlimited = has_bottleneck.then_some(new.size.low);
-        self.state.newest = Some(Recommendation { unlimited, ..new });
-        let size = limit.map_or(new.size, Interval::point);
+        let unlimited = has_bottleneck.then_some(needed_size);
+        self.state.newest = Some(Recommendation { unlimited, ..recommendation });
+        let size = limit.map_or(recommendation.size, Interval::point);
         Some(DetectedSymptom {
             symptom: Symptom::Capacity,
             since: moment.now,
@@ -330,7 +332,8 @@ impl Scaler {
                 states(&brake.target) == Some(DesiredState::Chosen { choice: brake.on })
             });
             // The brake changes the cost of a job, so earlier measurements are no longer comparable.
-            if std::mem::replace(is_braked, is_on) != is_on {
+            if *is_braked != is_on {
+                *is_braked = is_on;
                 learner.start_over();
             }
             controller.demand.set_braked(is_on);
@@ -338,7 +341,10 @@ impl Scaler {
         Some(())
     }
 
-    /// Returns the goal's recommendation. A window without new samples repeats the previous one.
+    /// Learns the demand from a window, and returns the size and brake position at which jobs start within
+    /// the goal's allowed wait. A window without a new backlog sample repeats the previous recommendation.
+    /// Returns `None` if there is none to repeat, or the readings are unusable. `running` is the gauge of
+    /// running jobs, if there is one.
     fn pursue_goal(
         &mut self,
         moment: WindowContext,
@@ -372,11 +378,11 @@ impl Scaler {
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
         learn_demand(moment, &mut controller.demand, checks.as_deref_mut(), samples, readings, &mut setting);
 
-        let current = Interval::point(to_quantity(pool.size));
+        let current_size = Interval::point(to_quantity(pool.size));
         // Decide only on a new sample of the backlog. Until then, repeat the previous decision.
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
             let previous = (*newest)?;
-            let size = if previous.keeps_size { current } else { previous.size };
+            let size = if previous.keeps_size { current_size } else { previous.size };
             return Some(Recommendation { size, ..previous });
         }
 
@@ -389,7 +395,7 @@ impl Scaler {
             at: moment.window_end(),
             size,
             unlimited: None,
-            keeps_size: size == current,
+            keeps_size: size == current_size,
             brake: (brake.is_some() && decision.brakes != *is_braked).then(|| BrakeChange {
                 engages: decision.brakes,
                 waits: (to_real_seconds(decision.expected_wait, time), to_real_seconds(setting.wait, time)),
@@ -449,7 +455,9 @@ fn to_real_seconds(model_seconds: f64, time: ModelTime) -> Quantity {
     to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0)
 }
 
-/// Learns from a window's readings of arrivals, work, completions and backlog, and sets the pace in `setting`.
+/// Updates `demand` from a window's readings of arrivals, work, completions and backlog, after discarding the
+/// samples that would mislead it. From rules 4 on, also runs `checks` and stores the recent pace of finished
+/// jobs in `setting`.
 fn learn_demand(
     moment: WindowContext,
     demand: &mut Demand,

@@ -39,7 +39,9 @@ impl Pool {
     pub(super) fn observe(&mut self, now: f64, size: f64, startup: f64) -> f64 {
         let change = size - self.size;
         let passed = (now - self.seen_at).at_least_zero();
+        // Older changes lose weight.
         self.recent_changes /= 1.0 + passed / CHANGE_MEMORY;
+        // Workers count as ready once the start-up time has passed.
         self.starting.retain(|increase| increase.at + startup > now);
         if change != 0.0 {
             // The exact time is unknown. Assume one plan delay after the previous window, but no earlier than
@@ -49,7 +51,8 @@ impl Pool {
         }
         if change > 0.0 {
             self.starting.push(Increase { at: self.changed_at, workers: change });
-            self.starting.drain(..self.starting.len().saturating_sub(MAX_INCREASES));
+            let excess = self.starting.len().saturating_sub(MAX_INCREASES);
+            self.starting.drain(..excess);
         }
         // Workers that are still starting are removed first.
         let mut removed = (-change).at_least_zero();

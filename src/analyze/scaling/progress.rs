@@ -57,9 +57,12 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Records how many jobs have finished since the last call. `demand` must already include this window.
+    /// Records that `finished` jobs have finished since the last call, and updates `overdue`, the number of
+    /// jobs that should have finished since the last one did. Too many overdue jobs are a stall. `demand`
+    /// must already include this window.
     pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
-        if std::mem::take(&mut self.lacks_export) && finished > 0.0 {
+        let was_export_lost = std::mem::take(&mut self.lacks_export);
+        if was_export_lost && finished > 0.0 {
             // The jobs of a lost delta are never counted, so the others would look long.
             self.counted = None;
             self.periods = Default::default();
@@ -74,7 +77,8 @@ impl Progress {
         self.backlog_age = if demand.backlog > 0.0 { self.backlog_age + seconds } else { 0.0 };
         // Jobs may have started at any time in between, so only the smaller number is certain.
         let work = running_before.min(demand.running) * seconds;
-        self.periods = [CountedPeriod { seconds, work, finished }, self.periods[0]];
+        let [previous_period, _] = self.periods;
+        self.periods = [CountedPeriod { seconds, work, finished }, previous_period];
         // Nothing finished, so add the jobs that this much work should have completed.
         if let Some(duration) = self.expected_duration
             && finished <= 0.0
@@ -91,24 +95,25 @@ impl Progress {
     /// Records a sample of the backlog while the counter of finished jobs is silent. Jobs that must have left
     /// the pool count as finished, so that lost exports do not look like a stall.
     pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand, slots: f64) {
-        // In a stall, the arrivals are still waiting or running. If many cannot be, the exports are probably lost.
-        let waiting_or_running = demand.backlog + slots;
+        // In a real stall, all arrivals are still waiting or in one of the `slots`. Any more have departed.
+        let max_jobs_in_pool = demand.backlog + slots;
         let last_arrivals_at = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
         // Partial arrivals are completed with a guess, and those from before a stall say nothing about its end.
-        let left_recently = if samples.is_partial || self.is_stalled() {
+        let departed_recently = if samples.is_partial || self.is_stalled() {
             0.0
         } else {
-            demand.arrivals_since(last_arrivals_at - ARRIVAL_SECONDS) - waiting_or_running
+            demand.arrivals_since(last_arrivals_at - ARRIVAL_SECONDS) - max_jobs_in_pool
         };
         // The limit keeps a long loss from hiding a later stall.
-        let left_since_stall =
-            self.unfinished.map_or(0.0, |(_, jobs)| (jobs - waiting_or_running).min(slots));
-        let jobs_left = left_recently.max(left_since_stall);
-        let are_exports_lost = self.lacks_export && jobs_left > demand.backlog;
+        let departed_since_stall =
+            self.unfinished.map_or(0.0, |(_, jobs)| (jobs - max_jobs_in_pool).min(slots));
+        let departed = departed_recently.max(departed_since_stall);
+        let are_exports_lost = self.lacks_export && departed > demand.backlog;
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
         }
-        self.observe(samples.now, if are_exports_lost { jobs_left } else { 0.0 }, demand);
+        let finished = if are_exports_lost { departed } else { 0.0 };
+        self.observe(samples.now, finished, demand);
     }
 
     /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.
@@ -140,13 +145,16 @@ impl Progress {
         self.overdue >= OVERDUE_JOBS
     }
 
+    /// Returns the pace at which jobs have recently finished. `known_running` is the number of running jobs
+    /// that the series show.
     pub(super) fn pace(&self, known_running: f64) -> Pace {
         // A short period is noisy, so it is combined with the one before.
-        let count = if self.periods[0].seconds < RECENT_SECONDS { 2 } else { 1 };
-        let total = |part: fn(&CountedPeriod) -> f64| self.periods[..count].iter().map(part).sum::<f64>();
+        let [newest, _] = self.periods;
+        let recent = if newest.seconds < RECENT_SECONDS { &self.periods[..] } else { &self.periods[..1] };
+        let work: f64 = recent.iter().map(|period| period.work).sum();
+        let finished: f64 = recent.iter().map(|period| period.finished).sum();
         Pace {
-            busy_duration: RECENT_SHARE * total(|period| period.work)
-                / total(|period| period.finished).max(1.0),
+            busy_duration: RECENT_SHARE * work / finished.max(1.0),
             is_stalled: self.is_stalled(),
             backlog_age: self.backlog_age,
             known_running,

@@ -89,13 +89,17 @@ pub(super) fn read_samples(
     let is_idle = is_silent
         && fresh(backlog).is_some()
         && completions.value().is_none_or(|jobs| jobs.high <= Quantity::ZERO);
+    let arrived = if is_idle { Some(0.0) } else { fresh(arrivals).map(|jobs| to_float(jobs.median)) };
+    let finished_jobs = exact(completions);
+    let work_in_model_seconds = exact(work).map(|seconds| seconds * time.speed());
     Some(Samples {
         now,
-        arrivals: fresh(arrivals).map(|jobs| to_float(jobs.median)).or(is_idle.then_some(0.0)),
+        arrivals: arrived,
         is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || (is_silent && !is_idle),
-        finished: exact(completions).zip(exact(work).map(|seconds| seconds * time.speed())),
+        finished: finished_jobs.zip(work_in_model_seconds),
         backlog: to_float(waiting.median),
         running: jobs.running.and_then(|running| running.value()).map(|running| to_float(running.median)),
+        // Without a work counter, the work is derived from the gauge, and so includes unfinished jobs.
         has_running_work: jobs.work.is_none(),
     })
 }

@@ -46,17 +46,23 @@ impl Trial {
         pool.changed_at + self.crowded.duration()
     }
 
+    /// Compares `period`, measured with half of the workers, with `crowded`, measured at the full size.
     /// Returns whether the removed workers had helped, or `None` if `period` does not show it yet.
     pub(super) fn verdict(self, period: Period) -> Option<Verdict> {
         let growth = self.crowded.workers / period.workers.max(1.0);
         // Jobs that started together also end together, so a shorter period may miss all of them.
-        if growth < JUDGED_GROWTH || period.seconds < self.crowded.duration() || period.jobs < MIN_JOBS {
-            None
-        } else if period.gain(self.crowded, growth) >= MIN_GAIN {
-            // Either verdict needs a difference that is larger than noise.
-            (period.deviation(self.crowded, 1.0) >= NOISE).then_some(Verdict::Helped)
+        let is_too_short = period.seconds < self.crowded.duration() || period.jobs < MIN_JOBS;
+        if growth < JUDGED_GROWTH || is_too_short {
+            return None;
+        }
+        // Either verdict needs a difference that is larger than noise.
+        if period.gain(self.crowded, growth) >= MIN_GAIN {
+            let same_throughput = 1.0;
+            let was_clearly_faster = period.deviation(self.crowded, same_throughput) >= NOISE;
+            was_clearly_faster.then_some(Verdict::Helped)
         } else {
-            (period.deviation(self.crowded, growth) <= -NOISE).then_some(Verdict::DidNotHelp)
+            let was_clearly_sublinear = period.deviation(self.crowded, growth) <= -NOISE;
+            was_clearly_sublinear.then_some(Verdict::DidNotHelp)
         }
     }
 }

@@ -60,6 +60,12 @@ const DAY: Millis = Millis::from_secs(86_400);
 /// The time for which a step is remembered. It covers a weekly schedule.
 const STEP_MEMORY: Millis = DAY.times(8);
 const MAX_STEPS: usize = 16;
+/// The smallest scale, relative to the value, that is more than the rounding errors of a regular series.
+const MIN_RELATIVE_SCALE: f64 = 1e-9;
+/// Prevents a division by zero.
+const MIN_DIVISOR: f64 = 1e-12;
+/// The fall, as a fraction of the forecast, that is always a jump in an outage (AUTO-8).
+const OUTAGE_THRESHOLD_FRACTION: f64 = 0.8;
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct AutoDetector {
@@ -165,11 +171,11 @@ impl Step {
         let age = self.at.since(earlier.at);
         let tolerance = SCHEDULE_TOLERANCE.as_millis();
         // The age must be a whole number of days, give or take the tolerance.
-        let is_on_time = (age.as_millis() + tolerance) % DAY.as_millis() <= 2 * tolerance;
-        is_on_time
-            && age > SCHEDULE_TOLERANCE
-            && age < STEP_MEMORY
-            && (0.5..=2.0).contains(&(self.size / earlier.size))
+        let past_whole_days = age.as_millis() % DAY.as_millis();
+        let is_on_time = past_whole_days <= tolerance || past_whole_days >= DAY.as_millis() - tolerance;
+        let is_from_earlier_day = age > SCHEDULE_TOLERANCE && age < STEP_MEMORY;
+        let has_similar_size = (0.5..=2.0).contains(&(self.size / earlier.size));
+        is_on_time && is_from_earlier_day && has_similar_size
     }
 }
 
@@ -178,10 +184,10 @@ impl JumpDetector {
     /// level and the sensitivity.
     fn observe(&mut self, sample: SeriesSample, outlier: &Outlier) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let Some((at, previous)) = self.previous.replace((sample.at, value)) else {
+        let Some((previous_at, previous)) = self.previous.replace((sample.at, value)) else {
             return DetectorVerdict::QUIET;
         };
-        let interval = sample.at.since(at);
+        let interval = sample.at.since(previous_at);
         let previous_interval = std::mem::replace(&mut self.interval, interval);
         if previous_interval > Millis::ZERO && interval > previous_interval.times(GAP_INTERVALS) {
             self.trend = 0.0;
@@ -190,47 +196,63 @@ impl JumpDetector {
         }
         self.samples += 1;
         let forecast = previous + self.trend; // AUTO-1
-        // The floor keeps the rounding errors of a perfectly regular series from becoming its scale.
-        let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
-            // AUTO-3: the spikes of a spiky series vary more, so its threshold is higher.
-            let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
-            let scale = self.scale * spikiness;
-            // AUTO-7: in a count of rare events, the scale is at least one event.
-            let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale };
-            let threshold = threshold_factor(outlier.sensitivity()) * THRESHOLD * scale;
-            // AUTO-8: the fall of a smooth series to almost zero is a jump, however often it recurs.
-            let is_outage = value.abs() <= OUTAGE_FRACTION * forecast
-                && forecast > SMOOTH_RATIO * self.mean_error
-                && outlier.level() > SMOOTH_RATIO * self.mean_error
-                && self.outage_share < MAX_OUTAGE_SHARE;
-            let threshold = if is_outage { threshold.min(0.8 * forecast) } else { threshold };
+        let has_usable_scale =
+            self.samples >= WARM_UP_SAMPLES && self.scale > MIN_RELATIVE_SCALE * (value.abs() + 1.0);
+        let verdict = if has_usable_scale {
+            let threshold = self.jump_threshold(value, forecast, outlier);
             self.judge(sample.at, value, forecast, threshold)
         } else {
             DetectorVerdict::QUIET
         };
 
         // Track how often the series is almost zero, because that is then no outage (AUTO-8).
-        let is_low = f64::from(u8::from(value <= OUTAGE_FRACTION * outlier.level()));
+        let is_low = if value <= OUTAGE_FRACTION * outlier.level() { 1.0 } else { 0.0 };
         self.outage_share +=
             (is_low - self.outage_share) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
         self.learn((value - forecast).abs(), value - previous);
         verdict
     }
 
+    /// Returns the distance from `forecast` at which `value` is a jump. It is a multiple of the scale, which
+    /// is the size of the series' large but recurring forecast errors.
+    fn jump_threshold(&self, value: f64, forecast: f64, outlier: &Outlier) -> f64 {
+        // AUTO-3: the spikes of a spiky series vary more, so its threshold is higher.
+        let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(MIN_DIVISOR)).max(1.0);
+        let scale = self.scale * spikiness;
+        // AUTO-7: in a count of rare events, the scale is at least one event.
+        let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale };
+        let threshold = threshold_factor(outlier.sensitivity()) * THRESHOLD * scale;
+
+        // AUTO-8: the fall of a smooth series to almost zero is a jump, however often it recurs.
+        let min_smooth_level = SMOOTH_RATIO * self.mean_error;
+        let is_smooth = forecast > min_smooth_level && outlier.level() > min_smooth_level;
+        let is_almost_zero = value.abs() <= OUTAGE_FRACTION * forecast;
+        let is_rarely_zero = self.outage_share < MAX_OUTAGE_SHARE;
+        if is_smooth && is_almost_zero && is_rarely_zero {
+            threshold.min(OUTAGE_THRESHOLD_FRACTION * forecast)
+        } else {
+            threshold
+        }
+    }
+
     /// Returns the verdict on `value`, which may continue the last jump, undo it or start a new one (AUTO-3,
     /// AUTO-4, AUTO-6).
+    ///
+    /// A jump is a value at least `threshold` from its `forecast`. It lasts while the series stays half of
+    /// that distance from its old level. A lasting jump is a step.
     fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
         let usual = self.mean_error;
-        let verdict = |predicted: f64, least: f64, since| {
+        let verdict = |predicted: f64, min_distance: f64, since| {
             let seen = Anomaly::Surprise { value, predicted, usual };
-            DetectorVerdict::new((value - predicted).abs() / least, Explanation { seen, since })
+            DetectorVerdict::new((value - predicted).abs() / min_distance, Explanation { seen, since })
         };
         if let Some(mut jump) = self.jump.take() {
             let Jump { expected, since, samples, size, is_scheduled, .. } = jump;
             let against_old_level = verdict(expected, threshold / 2.0, since);
             // On a wave, the series recovers to another level than the one from before the jump.
             jump.remaining += value - forecast;
-            let has_recovered = jump.remaining / size < RECOVERED_FRACTION;
+            let remaining_fraction = jump.remaining / size;
+            let has_recovered = remaining_fraction < RECOVERED_FRACTION;
             // The jump continues. If it lasts long enough, it is a step, which may be part of a schedule.
             if against_old_level.finding.is_some() && !has_recovered {
                 if at.since(since) >= MIN_STEP_DURATION
@@ -249,19 +271,20 @@ impl JumpDetector {
                 return against_old_level;
             }
             // A move in the opposite direction is a recovery, unless it overshoots by a whole jump.
-            let is_jump_back = (value - forecast) / size < 0.0 && jump.remaining / size > -1.0;
+            let is_opposite = (value - forecast) / size < 0.0;
+            let is_jump_back = is_opposite && remaining_fraction > -1.0;
             if is_jump_back {
                 return DetectorVerdict::QUIET; // AUTO-4: a recovery is not reported.
             }
         }
 
-        let new = verdict(forecast, threshold, at);
-        if new.finding.is_none() {
-            return new;
+        let against_forecast = verdict(forecast, threshold, at);
+        if against_forecast.finding.is_none() {
+            return against_forecast;
         }
         // AUTO-6: a new jump is not reported if similar steps began at this time on earlier days.
         let is_scheduled = self.start_jump(at, value, forecast);
-        if is_scheduled { DetectorVerdict::QUIET } else { new }
+        if is_scheduled { DetectorVerdict::QUIET } else { against_forecast }
     }
 
     /// Starts tracking a jump from `forecast` to `value`. Returns whether similar steps began at this time on
@@ -306,12 +329,18 @@ impl JumpDetector {
         }
         self.block_peak = self.block_peak.max(error);
         if self.samples.is_multiple_of(BLOCK_SAMPLES) {
-            let blocks = usize::try_from(self.samples / BLOCK_SAMPLES).unwrap_or(usize::MAX);
-            self.peaks[blocks % BLOCKS] = std::mem::take(&mut self.block_peak);
-            let mut sorted = self.peaks;
-            sorted.sort_unstable_by(|one, other| other.total_cmp(one));
-            // AUTO-2: skipping the largest peaks keeps a few incidents from raising the scale.
-            self.scale = sorted[SCALE_RANK.min(blocks) - 1];
+            self.finish_block();
         }
+    }
+
+    /// Stores the largest error of the block of samples that just ended, and derives the scale (the size of
+    /// large but recurring errors) from the recent blocks.
+    fn finish_block(&mut self) {
+        let blocks = usize::try_from(self.samples / BLOCK_SAMPLES).unwrap_or(usize::MAX);
+        self.peaks[blocks % BLOCKS] = std::mem::take(&mut self.block_peak);
+        let mut largest_first = self.peaks;
+        largest_first.sort_unstable_by(|one, other| other.total_cmp(one));
+        // AUTO-2: skipping the largest peaks keeps a few incidents from raising the scale.
+        self.scale = largest_first[SCALE_RANK.min(blocks) - 1];
     }
 }

@@ -103,27 +103,31 @@ impl BurnRate {
 
     /// Adds the errors and events since the previous call and returns the verdict. `events` is the total,
     /// including the errors.
+    ///
+    /// A burn rate is the error ratio divided by the error budget. Each alert condition has a long and a
+    /// short window, and the one that most exceeds its allowed rate decides.
     pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> DetectorVerdict {
         let events = events.to_f64().at_least_zero();
         let errors = errors.to_f64().clamp(0.0, events);
         let first = *self.first_sample_at.get_or_insert(at);
-        let seen_for = at.since(first);
+        let history_length = at.since(first);
         let mut worst: Option<(f64, Anomaly)> = None;
-        for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(ALERT_CONDITIONS) {
+        for ((long, short), (allowed_rate, ..)) in self.windows.iter_mut().zip(ALERT_CONDITIONS) {
             long.push(at, errors, events);
             short.push(at, errors, events);
             // BURN-3: a window is used only once samples cover all of it.
-            if seen_for < long.length {
+            if history_length < long.length {
                 continue;
             }
             // BURN-1, BURN-2: both windows must exceed the allowed rate, so the smaller rate counts.
             let long_rate = long.error_ratio() / self.budget;
             let short_rate = short.error_ratio() / self.budget;
-            let strength = long_rate.min(short_rate) / allowed;
+            let strength = long_rate.min(short_rate) / allowed_rate;
             if worst.is_none_or(|(before, _)| strength > before) {
                 let hours = duration_to_seconds(long.length) / 3600.0;
-                worst =
-                    Some((strength, Anomaly::Burning { long: long_rate, short: short_rate, allowed, hours }));
+                let anomaly =
+                    Anomaly::Burning { long: long_rate, short: short_rate, allowed: allowed_rate, hours };
+                worst = Some((strength, anomaly));
             }
         }
         // The samples do not cover any long window yet.
@@ -161,13 +165,16 @@ impl BurnWindow {
     /// Adds the counts to the time slot that contains `at`, or to the newest slot if that is later.
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
         let slot_count = self.slots.len() as u64;
-        // BURN-4: clear the slots that time has moved into, because they still hold older counts.
-        let slot = (at.as_millis() / (self.length.as_millis() / BUCKETS_PER_WINDOW)).max(self.newest);
-        for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
-            self.slots[buffer_index(passed, slot_count)] = BurnRateBucket::default();
+        let slot_ms = self.length.as_millis() / BUCKETS_PER_WINDOW;
+        let slot_number = (at.as_millis() / slot_ms).max(self.newest);
+        // BURN-4: clear the slots that time has moved into, because they still hold older counts. One lap of
+        // the ring buffer clears them all.
+        let entered_slots = self.newest + 1..=slot_number;
+        for entered in entered_slots.rev().take(self.slots.len()) {
+            self.slots[buffer_index(entered, slot_count)] = BurnRateBucket::default();
         }
-        self.newest = slot;
-        let slot = &mut self.slots[buffer_index(slot, slot_count)];
+        self.newest = slot_number;
+        let slot = &mut self.slots[buffer_index(slot_number, slot_count)];
         slot.errors += errors;
         slot.events += events;
     }

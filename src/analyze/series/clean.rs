@@ -62,17 +62,20 @@ pub struct CleanSamples {
 }
 
 impl CleanSamples {
+    /// Creates a generator of a series without anomalies. The seed picks its level (20 to 200), its noise
+    /// (0.5 to 4.5), its slope and the time of the week at which it starts.
     #[must_use]
     pub fn new(kind: CleanSeries, seed: u64) -> Self {
+        // Multiplying by 2^64 over the golden ratio spreads neighbouring seeds apart.
         let state = (seed.wrapping_add(1)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut clean =
             Self { kind, state, level: 0.0, noise: 0.0, slope: 0.0, phase: 0, next: 0, memory: 0.0 };
         clean.level = 20.0 + 180.0 * clean.next_uniform();
         clean.noise = 0.5 + 4.0 * clean.next_uniform();
-        let upward = if clean.next_uniform() < 0.5 { -1.0 } else { 1.0 };
+        let direction = if clean.next_uniform() < 0.5 { -1.0 } else { 1.0 };
         // Over 10,000 samples, the trend adds 2 to 200 times the noise.
         let steepness = clean.next_uniform();
-        clean.slope = upward * clean.noise * 2.0 * (1.0 + 99.0 * steepness * steepness) / 10_000.0;
+        clean.slope = direction * clean.noise * 2.0 * (1.0 + 99.0 * steepness * steepness) / 10_000.0;
         clean.phase = clean.next_bits() % (7 * SAMPLES_PER_DAY);
         clean
     }

@@ -103,7 +103,8 @@ impl LevelShift {
         self.samples
     }
 
-    /// Scores the next sample and learns from it.
+    /// Scores the next sample with a two-sided CUSUM test, which sums the deviations from the series' level
+    /// until they show a lasting shift. Then learns from the sample.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);
@@ -125,41 +126,45 @@ impl LevelShift {
         }
         // The floor avoids a division by zero, and the clamp keeps one spike from counting as a shift.
         let usual_deviation = self.usual_deviation.max(1e-6 * (level.abs() + 1e-3));
-        let scaled = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
+        let scaled_deviation = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
         // SHIFT-2: one cumulative sum tracks upward shifts, and the other downward ones.
-        self.up.push(scaled, sample.at, value);
-        self.down.push(-scaled, sample.at, value);
-        let side = if self.up.sum >= self.down.sum { self.up } else { self.down };
-        let since = side.since.unwrap_or(sample.at);
-        let to = side.value_total / count_to_f64(side.value_count.max(1));
+        self.up.push(scaled_deviation, sample.at, value);
+        self.down.push(-scaled_deviation, sample.at, value);
+        let larger_sum = if self.up.sum >= self.down.sum { self.up } else { self.down };
+        let since = larger_sum.since.unwrap_or(sample.at);
+        let new_level = larger_sum.value_total / count_to_f64(larger_sum.value_count.max(1));
         let verdict = DetectorVerdict::new(
-            side.sum / CUSUM_THRESHOLD,
-            Explanation { seen: Anomaly::Shift { from: level, to }, since },
+            larger_sum.sum / CUSUM_THRESHOLD,
+            Explanation { seen: Anomaly::Shift { from: level, to: new_level }, since },
         );
         if verdict.score >= FINDING_THRESHOLD {
             // SHIFT-4: a level that the series has had several times is a daily cycle, not an incident.
             let earlier_visits = self
                 .past_levels
                 .iter()
-                .filter(|past_level| (to - **past_level).abs() <= MATCH_TOLERANCE * usual_deviation)
+                .filter(|past_level| (new_level - **past_level).abs() <= MATCH_TOLERANCE * usual_deviation)
                 .count();
-            let mut past_levels = std::mem::take(&mut self.past_levels);
-            past_levels.push_back(level);
-            if past_levels.len() > MAX_PAST_LEVELS {
-                past_levels.pop_front();
-            }
-            // SHIFT-3: start over at the new level.
-            *self = Self { level: to, usual_deviation, samples: 1, past_levels, ..Self::new() };
+            self.restart_after_shift(level, new_level, usual_deviation);
             if earlier_visits >= VISITS_UNTIL_LEVEL_IS_NORMAL {
                 return DetectorVerdict::QUIET;
             }
         } else {
             // SHIFT-1: the moving averages learn only from clipped deviations.
-            self.level = level + scaled * usual_deviation / MOVING_AVERAGE_SAMPLES;
+            self.level = level + scaled_deviation * usual_deviation / MOVING_AVERAGE_SAMPLES;
             self.usual_deviation +=
-                (scaled.abs() * usual_deviation - self.usual_deviation) / MOVING_AVERAGE_SAMPLES;
+                (scaled_deviation.abs() * usual_deviation - self.usual_deviation) / MOVING_AVERAGE_SAMPLES;
         }
         verdict
+    }
+
+    /// Remembers `old_level`, and starts over with `new_level` as the first sample (SHIFT-3).
+    fn restart_after_shift(&mut self, old_level: f64, new_level: f64, usual_deviation: f64) {
+        let mut past_levels = std::mem::take(&mut self.past_levels);
+        past_levels.push_back(old_level);
+        if past_levels.len() > MAX_PAST_LEVELS {
+            past_levels.pop_front();
+        }
+        *self = Self { level: new_level, usual_deviation, samples: 1, past_levels, ..Self::new() };
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -181,8 +186,10 @@ impl CumulativeSum {
             && self.value_count < MAX_COUNT
     }
 
-    fn push(&mut self, scaled: f64, at: UnixMillis, value: f64) {
-        let sum = self.sum + scaled - CUSUM_SLACK;
+    /// Adds a sample's deviation to the CUSUM sum, which restarts when it falls to zero. Also tracks the time
+    /// and the values since that restart, which give the start and the new level of a shift.
+    fn push(&mut self, scaled_deviation: f64, at: UnixMillis, value: f64) {
+        let sum = self.sum + scaled_deviation - CUSUM_SLACK;
         if sum <= 0.0 {
             *self = Self::default();
             return;

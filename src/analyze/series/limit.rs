@@ -28,6 +28,8 @@ pub(super) const WARM_UP_SAMPLES: u64 = 60;
 /// The default for how far in advance the detector warns that a series will reach a limit. It leaves an
 /// operator enough time to respond.
 pub const DEFAULT_HORIZON: Millis = Millis::from_secs(4 * 60 * 60);
+/// The strength of a level that has reached the limit.
+const MAX_STRENGTH: f64 = 1e12;
 
 /// The detector for a trend towards a limit, and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -100,7 +102,7 @@ impl LimitForecast {
         };
         let since = self.found_since.unwrap_or(sample.at);
         // LIMIT-3: a level past the limit has the maximum strength.
-        let strength = if hours > 0.0 { (self.within_hours / hours).min(1e12) } else { 1e12 };
+        let strength = if hours > 0.0 { (self.within_hours / hours).min(MAX_STRENGTH) } else { MAX_STRENGTH };
         let seen = Anomaly::Near {
             level: self.limit + relative_level,
             limit: self.limit,
@@ -147,6 +149,9 @@ struct RisingTrend {
 
 impl RegressionSums {
     /// Moves the time origin forward by `elapsed_hours` hours and decays the weights (LIMIT-1).
+    ///
+    /// The fields are weighted sums over the samples: `w` of the weights, `t` of the times, `v` of the
+    /// values, and `tt`, `tv` and `vv` of their products. Each time in them is reduced by `elapsed_hours`.
     fn advance_time(&mut self, elapsed_hours: f64) {
         let Self { w, t, v, tt, tv, vv } = *self;
         *self = Self {
@@ -167,6 +172,9 @@ impl RegressionSums {
 
     /// Returns the current value and the slope per hour of the least-squares line, if that line rises and
     /// fits the samples well enough (LIMIT-2).
+    ///
+    /// The fields are weighted sums over the samples: `w` of the weights, `t` of the times, `v` of the
+    /// values, and `tt`, `tv` and `vv` of their products.
     fn rising_trend(&self) -> Option<RisingTrend> {
         let time_variance = self.tt - self.t * self.t / self.w;
         let value_variance = self.vv - self.v * self.v / self.w;

@@ -80,6 +80,14 @@ const RESOLUTION_FRACTION: f64 = 0.01;
 /// The anomaly strength (NOVELTY-4) at which a finding is reported. It is tuned so that anomaly-free series
 /// produce fewer than three alarms per 10,000 samples.
 const STRENGTH_THRESHOLD: f64 = 0.5;
+/// Prevents a division by zero.
+const MIN_DIVISOR: f64 = 1e-12;
+/// The weight of the usual distance in the unit of strength (NOVELTY-4).
+const USUAL_DISTANCE_WEIGHT: f64 = 3.0;
+/// The weight of the mean change between samples in the unit of strength (NOVELTY-4).
+const STEP_WEIGHT: f64 = 0.3;
+/// The length of the history at which a strength counts half.
+const HALF_CONFIDENCE_SAMPLES: f64 = 100.0;
 
 /// The factor that suppresses findings for frequent behaviour (NOVELTY-7). A sample's distance from all
 /// earlier samples must be at least this many times the distance that recent samples have often reached.
@@ -212,7 +220,8 @@ impl Novelty {
             },
         );
         self.summary = Some(summary);
-        self.step.push(before.map_or(0.0, |before| (value - before.last).abs()), STEP_AVERAGING_SAMPLES);
+        let change = before.map_or(0.0, |before| (value - before.last).abs());
+        self.step.push(change, STEP_AVERAGING_SAMPLES);
         self.long_window.push(value);
         self.alarm.decay();
         let trend_factor = self.trend_factor(value);
@@ -222,7 +231,7 @@ impl Novelty {
         let mean = self.long_window.mean();
         let pair = value_mean_pair(value, mean);
         let distance = self.history.distance_to_nearest(pair);
-        let range = (summary.high - summary.low).max(1e-12);
+        let range = (summary.high - summary.low).max(MIN_DIVISOR);
         // NOVELTY-3: the first samples only train the detector.
         let is_warmed_up = before.samples >= WARM_UP_SAMPLES;
         let inputs = NoveltyInputs {
@@ -277,15 +286,19 @@ impl Novelty {
 
     /// Returns the strength, as a multiple of the threshold, and an explanation if the sample raises an
     /// alarm. An alarm starts a cooldown.
+    ///
+    /// `inputs.distance` is how far the sample is from the most similar earlier one.
     fn score(&mut self, at: UnixMillis, inputs: NoveltyInputs) -> Option<(f64, Explanation)> {
         let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = inputs;
         // NOVELTY-4: the distance is scaled by how much the series usually varies.
         let usual = self.usual_distance.mean();
-        let unit = (3.0 * usual + RESOLUTION_FRACTION * range + 0.3 * self.step.mean).max(1e-12);
+        let unit =
+            (USUAL_DISTANCE_WEIGHT * usual + RESOLUTION_FRACTION * range + STEP_WEIGHT * self.step.mean)
+                .max(MIN_DIVISOR);
         // NOVELTY-7: a distance that recent samples have often reached is not reported.
         let unit = unit.max(PEAK_THRESHOLD_FACTOR * self.peaks.frequent_distance() / STRENGTH_THRESHOLD);
         // A short history is unreliable.
-        let confidence = count_to_f64(samples) / (count_to_f64(samples) + 100.0);
+        let confidence = count_to_f64(samples) / (count_to_f64(samples) + HALF_CONFIDENCE_SAMPLES);
         // NOVELTY-6: a linear series reaches new values all the time, so those near its line count less.
         let strength = (distance - usual).at_least_zero() / unit * confidence * trend_factor;
         // NOVELTY-5: an alarm is followed by a cooldown.

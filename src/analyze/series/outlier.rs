@@ -144,6 +144,8 @@ impl Outlier {
     }
 
     /// Scores the next sample, and learns from it unless it is an outlier.
+    ///
+    /// A strength of 1 or more is an outlier, and a run is a sequence of consecutive outliers.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let interval = sample.at.since(std::mem::replace(&mut self.last_sample_at, sample.at));
@@ -153,14 +155,15 @@ impl Outlier {
             self.learn(sample.at, value);
             return DetectorVerdict::QUIET;
         }
+        // The median of the distances from the moving average corrects that average for a skewed series.
         let level = self.level + self.median_distance;
         let distance = (value - level).abs();
         // OUTLIER-2: if all values were equal, the usual distance is a millionth of the level.
         let usual = self.usual_distance.max(1e-6 * (level.abs() + 1e-3));
         // OUTLIER-3 and OUTLIER-5: frequent outliers raise the threshold.
-        let start_threshold = threshold_factor(self.sensitivity)
-            * DEVIATION_THRESHOLD_FACTOR
-            * usual.max(self.largest[FREQUENT_FINDING_COUNT - 1]);
+        let frequent_distance = self.largest[FREQUENT_FINDING_COUNT - 1];
+        let start_threshold =
+            threshold_factor(self.sensitivity) * DEVIATION_THRESHOLD_FACTOR * usual.max(frequent_distance);
         // OUTLIER-6: a finding lasts until the value is back within half the distance that starts one.
         let (run_length, run_peak) = self.run;
         let threshold =
@@ -173,8 +176,8 @@ impl Outlier {
         let predicted = nearest.filter(|nearest| (value - nearest).abs() < distance).unwrap_or(level);
 
         // OUTLIER-8: a frequently sampled series has many isolated spikes, so one alone must be larger.
-        let is_alone = run_length == 0 && interval < SLOW_SAMPLING_INTERVAL;
-        let reported = if is_alone {
+        let is_isolated_spike = run_length == 0 && interval < SLOW_SAMPLING_INTERVAL;
+        let reported_strength = if is_isolated_spike {
             strength.min(distance / (SINGLE_SPIKE_FACTOR * start_threshold))
         } else {
             strength
@@ -188,16 +191,20 @@ impl Outlier {
             self.run = (run_length + 1, run_peak.max(distance));
             if run_length + 1 == OUTLIERS_UNTIL_NEW_NORMAL {
                 self.end_outlier_run();
-                let hourly_ranges = std::mem::take(&mut self.hourly_ranges);
-                let largest = self.largest;
-                *self = Self { hourly_ranges, largest, ..Self::new(self.sensitivity) };
+                self.forget_level();
                 self.learn(sample.at, value);
             }
         }
         DetectorVerdict::new(
-            reported,
+            reported_strength,
             Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },
         )
+    }
+
+    /// Restarts the warm-up, but keeps the daily pattern and the largest past outliers.
+    fn forget_level(&mut self) {
+        let hourly_ranges = std::mem::take(&mut self.hourly_ranges);
+        *self = Self { hourly_ranges, largest: self.largest, ..Self::new(self.sensitivity) };
     }
 
     /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
@@ -259,10 +266,12 @@ impl Outlier {
         let tail = sorted.len() / TAIL_DIVISOR;
         let at = |index: usize| f64::from(sorted[index]);
         let middle = at(last / 2);
-        // Returns the larger distance from the median of the two values that are `index` from either end.
-        let wider = |index: usize| (at(last - index) - middle).max(middle - at(index));
+        // Returns the largest distance from the median, ignoring `trimmed` values at each end.
+        let spread = |trimmed: usize| (at(last - trimmed) - middle).max(middle - at(trimmed));
+        let trimmed_spread = spread(tail);
+        let full_spread = spread(0);
         self.median_distance = middle;
-        self.usual_distance = wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0));
+        self.usual_distance = trimmed_spread.max(MIN_FRACTION_OF_LARGEST * full_spread);
         if self.counts_rare_events() {
             // OUTLIER-7: a single event must not be an outlier.
             self.usual_distance = self.usual_distance.max(1.0);

@@ -97,22 +97,22 @@ impl Stall {
         completed: CompletionState,
         backlog: BacklogState,
     ) -> DetectorVerdict {
-        let waited = self.waiting_since;
+        let was_waiting_since = self.waiting_since;
         match backlog {
             // A queue without work is idle, not stalled.
             BacklogState::Empty => {
                 self.waiting_since = None;
                 return DetectorVerdict::QUIET;
             }
-            BacklogState::Waiting => self.waiting_since = waited.or(Some(at)),
+            BacklogState::Waiting => self.waiting_since = was_waiting_since.or(Some(at)),
         }
-        let since = waited.unwrap_or(at);
+        let since = was_waiting_since.unwrap_or(at);
         let silent = duration_to_seconds(at.since(since));
         if completed == CompletionState::Some {
             self.completions = self.completions.saturating_add(1);
             self.waiting_since = Some(at);
             // STALL-2: intervals without a backlog are ignored.
-            if waited.is_some() {
+            if was_waiting_since.is_some() {
                 self.usual_interval_s = (self.usual_interval_s * INTERVAL_DECAY).max(silent);
             }
             return DetectorVerdict::QUIET;
@@ -129,8 +129,10 @@ impl Stall {
         )
     }
 
-    /// Learns from a completion, whether or not work is waiting (STALL-5).
+    /// Updates the usual interval between completions from one at the time `at`, whether or not work is
+    /// waiting (STALL-5).
     pub(crate) fn learn_completion(&mut self, at: UnixMillis, backlog: BacklogState) {
+        // `completed` has no counter value to store here, so it stores the last completion's time in seconds.
         let now = Quantity::from_nanos(i128::from(at.as_millis()) * 1_000_000);
         let interval = self.completed.replace(now).map_or(0.0, |before| now.to_f64() - before.to_f64());
         let waited = self.waiting_since.map_or(0.0, |since| duration_to_seconds(at.since(since)));
