@@ -93,7 +93,8 @@ impl ReportCapacity {
         (summary, left_out)
     }
 
-    /// Takes the ranked candidates that fit, and counts the others by source in `left_out`.
+    /// Takes the candidates that fit into this capacity, and counts the rest by source in `left_out`. The
+    /// candidates are in order of priority: first those of sources that a policy names, then the others.
     fn take_candidates(
         self,
         candidates: Vec<CandidateSeries>,
@@ -107,16 +108,19 @@ impl ReportCapacity {
             series: others.len().min(self.series / UNNAMED_RESERVE_DIVISOR),
             bytes: others_bytes.min(self.bytes / UNNAMED_RESERVE_DIVISOR),
         };
+        let named_limit = Self { series: self.series - reserve.series, bytes: self.bytes - reserve.bytes };
+        let other_count = others.len();
+
         let mut series = Vec::with_capacity(candidates.len().min(self.series));
         let mut taken = Self::default();
         let mut candidates = candidates.into_iter();
-        // The named sources go first and must leave the reserve free. The others then share all that is left.
-        for (count, reserve) in [(named_count, reserve), (usize::MAX, Self::default())] {
+        // The named sources go first and must leave the reserve free. The others may then fill the report.
+        for (group_size, limit) in [(named_count, named_limit), (other_count, self)] {
             let mut needed = taken.bytes;
-            for CandidateSeries { bytes, key, summary, .. } in candidates.by_ref().take(count) {
+            for CandidateSeries { bytes, key, summary, .. } in candidates.by_ref().take(group_size) {
                 // Omitted series count too, so that no smaller series of a later rank takes their place.
                 needed += bytes;
-                if taken.series < self.series - reserve.series && needed <= self.bytes - reserve.bytes {
+                if taken.series < limit.series && needed <= limit.bytes {
                     taken = Self { series: taken.series + 1, bytes: needed };
                     series.push((key, summary));
                 } else {

@@ -110,7 +110,9 @@ impl Catalog {
         let before = (metric.kind, metric.refused);
         metric.is_read |= is_read;
         change(metric);
-        self.version += u64::from(before != (metric.kind, metric.refused));
+        if before != (metric.kind, metric.refused) {
+            self.version += 1;
+        }
     }
 
     pub(crate) fn add_series(&mut self, source: &SourceId, name: &str, kind: MetricKind, is_read: bool) {
@@ -144,9 +146,9 @@ impl Catalog {
             let SeriesSummary::Combined(series) = summary else { return None };
             (series.interval > Millis::ZERO).then_some(series.interval)
         };
-        for series in summaries
-            .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source)
-        {
+        let by_metric = summaries
+            .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source);
+        for series in by_metric {
             let longest = series.iter().filter_map(known_interval).max();
             let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
             let ((key, _), _) = &series[0];
@@ -158,7 +160,7 @@ impl Catalog {
             let unit = unit.or(metric.time_unit);
             set_versioned(&mut self.version, &mut metric.time_unit, unit);
             let Some(longest) = longest else { continue };
-            // Without rounding, jitter would change the catalog in every window.
+            // Round to the nearest number of windows, or jitter would change the catalog in every window.
             let windows = (longest.as_millis() + window.as_millis() / 2) / window.as_millis();
             let interval = window.times(windows.max(1));
             set_versioned(&mut self.version, &mut metric.export_interval, interval);
@@ -170,7 +172,8 @@ impl Catalog {
         }
     }
 
-    /// Adds the large first values of the window that ends at `now`, and removes old ones.
+    /// Adds the large first values of the window that ends at `now`, and removes old ones. Such a value is
+    /// the first sample of a counter that was not counted as new events, because it may be an old total.
     pub(crate) fn record_large_first_values(
         &mut self,
         values: impl Iterator<Item = (SeriesKey, Quantity)>,
@@ -179,7 +182,9 @@ impl Catalog {
         for source in self.sources.values_mut() {
             let count = source.large_first_values.len();
             source.large_first_values.retain(|(.., at)| now.since(*at) <= LARGE_FIRST_VALUE_LIFETIME);
-            self.version += u64::from(source.large_first_values.len() < count);
+            if source.large_first_values.len() < count {
+                self.version += 1;
+            }
         }
         for (key, value) in values {
             if let Some(source) = self.sources.get_mut(&key.source)
@@ -206,7 +211,8 @@ impl Catalog {
     ) {
         for source in self.sources.values_mut() {
             source.ended.retain(|_, ended| {
-                self.version += ended.extract_if(.., |(_, at)| now.since(*at) > lifetime).count() as u64;
+                let expired = ended.extract_if(.., |(_, at)| now.since(*at) > lifetime).count();
+                self.version += expired as u64;
                 !ended.is_empty()
             });
         }
@@ -443,11 +449,12 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
     if statistic.quantile().is_none() || bounds.is_empty() {
         return None;
     }
-    let key = if side == ThresholdSide::Above { "above" } else { "below" };
+    let enter_key = if side == ThresholdSide::Above { "above" } else { "below" };
     // From rules 3 on, a threshold that equals a bucket bound is exact. Find the first one that is not.
-    let is_on_bucket_bound = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
+    let is_exact = |threshold: &Quantity| rules.quantiles_are_intervals() && bounds.contains(threshold);
+    let thresholds_by_policy_key = [(enter_key, enter), ("until", leave)];
     let (key, threshold) =
-        [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_on_bucket_bound(bound))?;
+        thresholds_by_policy_key.into_iter().find(|(_, threshold)| !is_exact(threshold))?;
     let lower = bounds.iter().rfind(|bound| **bound < threshold);
     let upper = bounds.iter().find(|bound| **bound >= threshold);
     let nearest = match (lower, upper) {

@@ -136,6 +136,10 @@ impl CoverageTracker {
 
     /// Closes a window. Returns the data losses that the replica's report on that window must declare, and
     /// discards them.
+    ///
+    /// `Missed` means that samples were lost. `Unproven`, which a report calls unheard, means only that the
+    /// source's silence proves nothing. `others` are the sources without a dedicated partition, for which
+    /// `has_quota` returns false.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,

@@ -50,8 +50,8 @@ impl Crashes {
             if affected_sources.peek().is_none() {
                 continue;
             }
-            // The previous report already has a gap in these successes. The fold would merge a new gap into
-            // it and date it too early, so mark the whole source instead.
+            // If the previous report already lists these successes as incomplete, the fold would merge both
+            // losses and date this one too early. So list the whole source as cut off instead.
             if self.previous_list.as_ref().is_some_and(|previous| may_cover(previous, successes)) {
                 list.cut_off.extend(affected_sources.cloned());
                 continue;
@@ -85,8 +85,10 @@ impl Crashes {
     ) {
         let previous = std::mem::replace(&mut self.previous_list, list.cloned());
         self.incomplete_until.retain(|selector, until| {
-            // While reports still list these successes as incomplete, the fold's gap stays open.
-            if list.into_iter().chain(&previous).any(|list| may_cover(list, selector)) {
+            // The time without totals restarts while this or the previous report lists these successes as
+            // incomplete.
+            let lists_selector = |list: &IncompleteSeries| may_cover(list, selector);
+            if list.is_some_and(lists_selector) || previous.as_ref().is_some_and(lists_selector) {
                 *until = now;
             }
             now.since(*until) <= lookback.times(LOOKBACKS_WITHOUT_TOTALS)

@@ -181,34 +181,23 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     /// Returns the relay's next heartbeat, which reports the time up to which all requests were delivered.
     /// `durable` is the sequence number of the newest request body on disk, and must cover every body that
     /// arrived before `at`.
+    ///
+    /// A sender is one of the relay's queues. Each time in the heartbeat is an age in milliseconds before
+    /// `at`.
     pub fn build_heartbeat(
         &mut self,
         relay: &str,
         at: UnixMillis,
         durable: u64,
         progress: Vec<SenderProgress<S>>,
-        carried: &mut RelayedSources<S>,
+        relayed: &mut RelayedSources<S>,
     ) -> Heartbeat {
-        // Exporters may have timed out while the relay was suspended. A clock that was set back must not
-        // delay confirmation.
-        let was_suspended = at.since(self.last_heartbeat_at) > EXPORT_TIMEOUT;
-        self.last_heartbeat_at = at;
-        self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
-        // A relay that reads a Kafka topic can confirm only what it has read.
-        let queued_until = self.read_until.map_or(at, |until| until.min(at));
-        self.progress_records.push_back((queued_until, durable));
-        if self.progress_records.len() > MAX_PROGRESS_RECORDS {
-            self.progress_records.pop_front();
-        }
-        self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));
-        for progress in progress {
-            self.record_sender_progress(progress, at);
-        }
+        let queued_until = self.record_progress(at, durable, progress);
 
-        carried.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
+        relayed.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
 
         // Nothing is confirmed from before a suspension, or before a loss whose sources are unknown.
-        let earliest_start = self.resumed_at.max(carried.missed_at);
+        let earliest_start = self.resumed_at.max(relayed.missed_at);
         let delivered = |earliest_start: UnixMillis, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
             // Only the intersection of the senders' periods is confirmed.
             let mut since = earliest_start;
@@ -230,18 +219,51 @@ impl<S: Default + Ord> DeliveryTracker<S> {
             ),
         };
         // Unlisted sources get the period of the senders that carry no listed source.
-        let is_known = |sender| carried.sources.values().any(|source| source.senders.contains(sender));
-        let mut unlisted_periods =
-            self.senders.iter().filter(|(sender, _)| !is_known(*sender)).map(|(_, period)| period);
+        let carries_listed_source =
+            |sender| relayed.sources.values().any(|source| source.senders.contains(sender));
+        let mut unlisted_periods = self
+            .senders
+            .iter()
+            .filter(|(sender, _)| !carries_listed_source(*sender))
+            .map(|(_, period)| period);
         Heartbeat {
             relay: relay.to_owned(),
-            delivered: delivered(earliest_start.max(carried.unlisted_missed_at), &mut unlisted_periods),
-            sources: carried
+            delivered: delivered(earliest_start.max(relayed.unlisted_missed_at), &mut unlisted_periods),
+            sources: relayed
                 .sources
                 .iter()
-                .map(|(source, known)| (source.clone(), describe_source(known)))
+                .map(|(source, state)| (source.clone(), describe_source(state)))
                 .collect(),
         }
+    }
+
+    /// Records that the bodies up to the number `durable` were on disk at the time `at`, and how far each
+    /// sender has delivered them. Returns the time up to which the relay has queued every request.
+    fn record_progress(
+        &mut self,
+        at: UnixMillis,
+        durable: u64,
+        progress: Vec<SenderProgress<S>>,
+    ) -> UnixMillis {
+        // Exporters may have timed out while the relay was suspended. A clock that was set back must not
+        // delay confirmation.
+        let was_suspended = at.since(self.last_heartbeat_at) > EXPORT_TIMEOUT;
+        self.last_heartbeat_at = at;
+        self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
+
+        // A relay that reads a Kafka topic can confirm only what it has read.
+        let queued_until = self.read_until.map_or(at, |until| until.min(at));
+        self.progress_records.push_back((queued_until, durable));
+        if self.progress_records.len() > MAX_PROGRESS_RECORDS {
+            self.progress_records.pop_front();
+        }
+
+        // Forget the senders that the relay no longer has.
+        self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));
+        for progress in progress {
+            self.record_sender_progress(progress, at);
+        }
+        queued_until
     }
 
     /// Returns, for each client that sends this source, the period in which all its requests were delivered.
@@ -257,6 +279,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     }
 
     /// Updates the period for which all of a sender's bodies were delivered.
+    ///
+    /// `progress.next` is the number of its first undelivered body, and `progress.lost` its running count of
+    /// lost ones.
     fn record_sender_progress(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
         let SenderProgress { sender, next, lost } = progress;
         let empty_period = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };

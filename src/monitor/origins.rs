@@ -226,7 +226,9 @@ impl Origins {
             .clients
             .entry(client.clone())
             .or_insert_with(|| ClientActivity { last: now, ..ClientActivity::default() });
-        sent.sources.extend(SourceId::new(source));
+        if let Ok(source) = SourceId::new(source) {
+            sent.sources.insert(source);
+        }
         self.is_unsaved = true;
         // Bound the memory by evicting the client that has been idle longest.
         if self.clients.values().map(|sent| sent.sources.len()).sum::<usize>() > MAX_CLIENT_SOURCES {
@@ -256,6 +258,8 @@ impl Origins {
 
     /// Records that a source used the route `name` at the time `used`. `is_named` is true if a policy names
     /// the source, which exempts it from the limit on sources.
+    ///
+    /// A route is a relay, or the direct connection to this replica.
     fn record_route_use(
         &mut self,
         source: &str,
@@ -274,15 +278,17 @@ impl Origins {
 
         // Record in each other relay's route when the source began to use this one. That shows later whether
         // this route has replaced the relay.
-        for (other_name, other) in routes.iter_mut() {
-            if other_name == name || other_name == DIRECT_ROUTE_NAME {
+        for (relay_name, relay) in routes.iter_mut() {
+            if relay_name == name || relay_name == DIRECT_ROUTE_NAME {
                 continue;
             }
-            // While the source is moving to `other`, it may still use this route.
-            let is_handover = used <= other.first.plus(MAX_ROUTE_OVERLAP)
-                && used <= other.seen.plus(IN_FLIGHT_GRACE_PERIOD);
-            if !is_handover && !other.others.contains_key(name) && other.others.len() < MAX_ROUTES {
-                other.others.insert(name.to_owned(), used);
+            // While the source is moving to that relay, it may still use this route.
+            let is_relay_new = used <= relay.first.plus(MAX_ROUTE_OVERLAP);
+            let is_relay_alive = used <= relay.seen.plus(IN_FLIGHT_GRACE_PERIOD);
+            let is_handover = is_relay_new && is_relay_alive;
+            let other_routes = &mut relay.others;
+            if !is_handover && !other_routes.contains_key(name) && other_routes.len() < MAX_ROUTES {
+                other_routes.insert(name.to_owned(), used);
                 self.is_unsaved = true;
             }
         }
@@ -291,8 +297,8 @@ impl Origins {
             Some(route) => route,
             None => routes.entry(name.to_owned()).or_default(),
         };
-        // The route is new.
-        if route.last == UnixMillis::ZERO {
+        let is_new_route = route.last == UnixMillis::ZERO;
+        if is_new_route {
             route.first = used;
             self.is_unsaved = true;
         }

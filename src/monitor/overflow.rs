@@ -21,7 +21,9 @@ impl Overflows {
         Self(BTreeMap::new())
     }
 
-    /// Records a point of an overflow series, and returns whether it shows a new overflow.
+    /// Records a point of an overflow series, in which an OpenTelemetry SDK counts the events beyond its
+    /// cardinality limit. Returns whether the point shows new such events. For a running total, that means
+    /// that it has changed since the last point.
     pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
         let total = match (&point.sample.measure, context.role) {
             // Of a classic histogram's parts, only the `+Inf` bucket has the total count.

@@ -140,8 +140,10 @@ impl SourcePartition {
         }
         let series = self.index.add(point, key)?;
         if let Some(skipped_until) = self.unselected.remove(point, source) {
-            // A stream whose samples were skipped must not be counted from zero.
-            self.index.forget_stream(series, UnixNanos::from_millis(skipped_until.plus(Millis::new(1))));
+            // A counter whose samples were skipped must not be counted from zero, so treat it as evicted.
+            // The time is rounded up, because it has lost its nanoseconds.
+            let latest_possible_start = UnixNanos::from_millis(skipped_until.plus(Millis::new(1)));
+            self.index.forget_stream(series, latest_possible_start);
         }
         Ok(Some(series))
     }
@@ -180,7 +182,8 @@ impl SourcePartition {
     ) -> BTreeMap<SourceId, u64> {
         // Earlier windows are not reported, but their samples must still advance the streams.
         while let Some(window) = self.oldest_window().filter(|oldest| *oldest < closing.window) {
-            let (_, ended) = self.close_window(&Closing { window, ..*closing }, &mut BTreeSet::new());
+            let mut ignored_sources = BTreeSet::new();
+            let (_, ended) = self.close_window(&Closing { window, ..*closing }, &mut ignored_sources);
             self.drop_ended_gauges(&ended);
         }
         let (mut summaries, ended) = self.close_window(closing, without_baseline);
@@ -191,7 +194,8 @@ impl SourcePartition {
         }));
         let mut evicted = self.senders.evict(closing, &mut self.index);
         self.drop_ended_gauges(&ended);
-        evicted.append(&mut self.evict(closing.window.start(closing.length).minus(SERIES_IDLE_TIMEOUT)));
+        let idle_since = closing.window.start(closing.length).minus(SERIES_IDLE_TIMEOUT);
+        evicted.append(&mut self.evict(idle_since));
         evicted
     }
 
@@ -222,6 +226,8 @@ impl SourcePartition {
 
     /// Summarizes a window's samples, and returns the summaries with the window's end markers. Rules 4 track
     /// each sender's stream, and earlier rules do not.
+    ///
+    /// Before rules 3, adds the sources with a counter whose increase is unknown to `without_baseline`.
     fn close_window(
         &mut self,
         closing: &Closing<'_>,

@@ -355,7 +355,8 @@ impl Batch {
     #[doc(hidden)]
     pub fn roll_back(&mut self, mark: BatchSavepoint) {
         self.entries.truncate(mark.entries);
-        // A context that was set since the savepoint still applies to the points that are added next.
+        // Each context is stored with the index of the first point that it applies to. One that was set since
+        // the savepoint must apply to the points that are added next.
         for (first, _) in self.contexts.iter_mut().rev() {
             if *first <= mark.entries {
                 break;
@@ -398,6 +399,8 @@ impl Batch {
 
     /// Adds a point whose series is given as canonical bytes. The caller must ensure that the bytes are a
     /// valid series key.
+    ///
+    /// `continues` marks a further part of the previous data point, such as a summary's quantile.
     #[doc(hidden)]
     pub fn push_encoded(&mut self, identity: &[u8], sample: MetricSample, continues: bool) {
         if let SampleValue::Growth(_, amount) = &sample.measure {
@@ -430,8 +433,9 @@ impl Batch {
         self.refuse_metric(source, None, reason, points, text);
     }
 
-    /// Like [`Self::refuse`], with the metric's name if it is known. Refused points of a metric that no
-    /// policy reads do not count as a loss.
+    /// Counts `points` refused points, and records them as a loss of `metric` if a policy could have read
+    /// them. A `source` or `metric` of `None` is unknown. `text` builds an example, and is called only for
+    /// the first refusal with this reason.
     #[doc(hidden)]
     pub fn refuse_metric(
         &mut self,
@@ -500,7 +504,7 @@ impl Batch {
         };
         let metrics = self.lost.entry(source.clone()).or_default();
         if let Some(known) = metrics.get_mut(metric) {
-            // The metric stays listed only if the series of all its refused points are.
+            // `is_listed` means that the batch names the series of every refused point of the metric.
             known.is_listed &= lost.is_listed;
         } else if metrics.len() < MAX_LOST_METRICS {
             metrics.insert(metric.to_owned(), lost);
@@ -568,15 +572,15 @@ impl Batch {
 
     /// Returns the source of each point and event, omitting consecutive duplicates.
     pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
-        let mut last = "";
-        let firsts = self.points().filter_map(move |point| {
-            if point.has_source(last) {
+        let mut previous_source = "";
+        let point_sources = self.points().filter_map(move |point| {
+            if point.has_source(previous_source) {
                 return None;
             }
-            last = point.source();
-            Some(last)
+            previous_source = point.source();
+            Some(previous_source)
         });
-        firsts.chain((self.event_count() > 0).then_some(LINEAGE_SOURCE))
+        point_sources.chain((self.event_count() > 0).then_some(LINEAGE_SOURCE))
     }
 
     /// Returns the source of each point and event.

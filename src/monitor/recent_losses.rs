@@ -147,7 +147,9 @@ impl RecentLosses {
         }
     }
 
-    /// Stops waiting for the senders that are back. `senders_since` lists those with a sample since a given time.
+    /// After a downtime of this replica, stops waiting for the senders that have exported again, and ends the
+    /// downtime's loss once all have. `senders_since` lists the series and senders with a sample since a
+    /// given time.
     pub(crate) fn record_exports<'a, I>(&mut self, senders_since: impl FnOnce(UnixMillis) -> I)
     where
         I: Iterator<Item = (&'a SeriesKey, SenderId)>,

@@ -71,12 +71,12 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
             return gained;
         }
         // The set is full, so the sample replaces the oldest one, unless it is older still.
-        let Some(before) = index.checked_sub(1) else {
+        if index == 0 {
             return 0;
-        };
-        let oldest = self.retained.pop_front().map_or(0, |(_, oldest)| oldest.weight().cast_signed());
-        self.retained.insert(before, sample);
-        gained - oldest
+        }
+        let freed = self.retained.pop_front().map_or(0, |(_, oldest)| oldest.weight().cast_signed());
+        self.retained.insert(index - 1, sample);
+        gained - freed
     }
 
     pub(crate) const fn retained_samples(&self) -> &VecDeque<(UnixNanos, V)> {

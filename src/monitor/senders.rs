@@ -176,11 +176,12 @@ impl Exports {
         let Some(missed) = missed_scrape(point, context.role) else { return };
         let labels =
             if let PointRole::Scraped { labels, .. } = context.role { labels } else { SenderId::UNKNOWN };
-        let missed = (point.sample.time.to_millis(), missed, labels);
+        // The time comes first, so the larger tuple is the newer failure.
+        let failure = (point.sample.time.to_millis(), missed, labels);
         let failures = self.open_failures.entry(window).or_default();
         if failures.len() < self.limit || failures.contains_key(&context.sender) {
-            let newest_in_window = failures.entry(context.sender).or_insert(missed);
-            *newest_in_window = missed.max(*newest_in_window);
+            let newest_in_window = failures.entry(context.sender).or_insert(failure);
+            *newest_in_window = failure.max(*newest_in_window);
         }
     }
 
@@ -197,14 +198,15 @@ impl Exports {
         if point.sample.measure == SampleValue::Ended || missed_scrape(point, role).is_some() {
             return;
         }
+        let repeats_last_export = self.last == (sender, time);
+        // `labels` identifies a scrape target's labels, and `server` the Prometheus server that scraped it.
         let (counts_at, labels, server) = match role {
-            // The other points of the same export are skipped. An export at the very end of a window may have
-            // more points in the next one, so it counts there.
-            PointRole::Exported if self.last != (sender, time) => {
-                (at.plus(export_spread(window)), SenderId::UNKNOWN, SenderId::UNKNOWN)
-            }
+            PointRole::Exported if repeats_last_export => return,
+            // An export at the very end of a window may have more points in the next one, so it counts there.
+            PointRole::Exported => (at.plus(export_spread(window)), SenderId::UNKNOWN, SenderId::UNKNOWN),
             PointRole::Scraped { labels, server } => (at, labels, server),
-            PointRole::Exported | PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => return,
+            // These points do not show that the sender has sent all of its series.
+            PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => return,
         };
         self.last = (sender, time);
         let exports = self.open.entry(WindowIndex::from_time(counts_at, window)).or_default();
@@ -267,6 +269,7 @@ impl Exports {
     ) {
         self.scraped_through.retain(|_, target| failed.contains_key(target));
         let by_time = LazyCell::new(|| BTreeMap::from_iter(failed.iter().map(|(target, at)| (*at, *target))));
+        // `closed` has the senders with exports of their own in earlier windows.
         for (sender, at) in markers.filter(|(sender, _)| !self.closed.contains_key(sender)) {
             if let Some(target) = by_time.get(&at)
                 && self.scraped_through.len() < self.limit
@@ -289,7 +292,8 @@ impl Exports {
             if self.closed.len() < self.limit || self.closed.contains_key(&sender) {
                 let first = EarlierExport { export, has_evicted_counter: false, paired_at: UnixMillis::ZERO };
                 let earlier = self.closed.entry(sender).or_insert(first);
-                // A change of server shows that a high-availability pair scrapes the sender.
+                // Two servers within the window (`None`), or another one than before, show that a
+                // high-availability pair of Prometheus servers scrapes the sender.
                 if export.server.is_none() || export.server != earlier.export.server {
                     earlier.paired_at = export.at;
                 }

@@ -290,7 +290,7 @@ impl SeriesIndex {
                 |unit: Option<TimeUnit>| unit.unwrap_or_else(|| TimeUnit::default_for(&entry.key.name));
             let is_same = entry.unit == unit || effective_unit(entry.unit) == effective_unit(unit);
             entry.unit_changed_at = match entry.unit_changed_at {
-                None => Some(UnixMillis::ZERO), // The first point is no change.
+                None => Some(UnixMillis::ZERO), // This is the first point. Zero means "never changed".
                 Some(at) if is_same => Some(at),
                 Some(_) => Some(entry.last_sample),
             };
@@ -372,8 +372,8 @@ impl SeriesIndex {
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
             source.series -= 1;
             source.heartbeats -= usize::from(is_heartbeat(&entry.key));
-            // Pass the eviction time on to the source, and then to the index, so that a stream that returns
-            // is not counted from zero.
+            // `forgotten` is the latest start time of any removed counter. Pass it on to the source, and then
+            // to the index, so that a counter that returns is not taken for a new one and counted from zero.
             source.forgotten = source.forgotten.max(entry.forgotten).max(newest_start);
             if source.series == 0 {
                 self.forgotten = self.forgotten.max(source.forgotten);

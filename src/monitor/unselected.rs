@@ -175,9 +175,11 @@ impl UnselectedList {
             self.listed.values_mut().flat_map(|listed| listed.extract_if(.., |_, series| series.last < since))
         {
             self.bytes -= idle.memory_bytes();
-            // Remember that samples were skipped, so that a returning stream is not counted from zero.
+            // `unlisted` is the time up to which series that are not listed had their samples skipped. It
+            // keeps a returning counter from being counted from zero.
             self.unlisted = self.unlisted.max(Some(idle.last));
             // The selection has changed since its last sample, so the series may already be selected.
+            // `unlisted_before` is the same time for such series.
             if !idle.is_checked {
                 self.unlisted_before = self.unlisted_before.max(Some(idle.last));
             }

@@ -67,6 +67,9 @@ impl StreamKey {
     /// The start time of all delta streams, whose points each have their own.
     pub(crate) const DELTA_START: UnixNanos = UnixNanos::new(u64::MAX);
 
+    /// Returns the key of the stream that a sample belongs to. Running totals with different start times are
+    /// different streams. From rules 4 on, so are up-down counters with different start times, and the
+    /// samples of different senders or scopes.
     fn new(rules: Rules, series: SeriesId, context: PointContext, sample: &MetricSample) -> Self {
         let start = match sample.measure {
             SampleValue::Growth(Temporality::Delta, _) => Self::DELTA_START,
@@ -386,15 +389,11 @@ impl WindowSamples {
             let samples = samples.retained_samples();
             ENTRY_OVERHEAD.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
         }
-        let cumulative = self.cumulative.values().map(|stream| weight_of(&stream.samples));
-        self.levels
-            .values()
-            .map(weight_of)
-            .chain(cumulative)
-            .chain(self.deltas.values().map(weight_of))
-            .chain(self.scrapes.values().map(scrape_weight))
-            .sum::<usize>()
-            + self.ended.len()
+        let cumulative: usize = self.cumulative.values().map(|stream| weight_of(&stream.samples)).sum();
+        let levels: usize = self.levels.values().map(weight_of).sum();
+        let deltas: usize = self.deltas.values().map(weight_of).sum();
+        let scrapes: usize = self.scrapes.values().map(scrape_weight).sum();
+        levels + cumulative + deltas + scrapes + self.ended.len()
     }
 }
 

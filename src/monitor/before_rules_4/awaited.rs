@@ -69,12 +69,8 @@ impl SeriesExportState {
         let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
         // Several samples in one window show that the interval is at most one window.
         let gap = gap.or((samples > 1).then_some(window));
-        Self {
-            time,
-            value,
-            is_partial: summary.is_partial(),
-            gaps: [gap, before.and_then(|before| before.gaps[0])],
-        }
+        let previous_gap = before.and_then(|before| before.gaps[0]);
+        Self { time, value, is_partial: summary.is_partial(), gaps: [gap, previous_gap] }
     }
 
     fn shortest_interval(&self) -> Option<Millis> {
@@ -105,13 +101,11 @@ impl SeriesExportState {
         if self.is_partial {
             return Some(PendingSeries::Unseen);
         }
+        // The metric's interval applies if the series has none.
+        let interval = self.shortest_interval().or(metric_interval);
+        let is_on_time = interval.is_some_and(|interval| age <= interval);
         Some(match kind {
-            // The next sample is not due yet. The metric's interval applies if the series has none.
-            MetricKind::Gauge | MetricKind::Sum
-                if self.shortest_interval().or(metric_interval) >= Some(age) =>
-            {
-                PendingSeries::Level(self.value)
-            }
+            MetricKind::Gauge | MetricKind::Sum if is_on_time => PendingSeries::Level(self.value),
             MetricKind::Gauge | MetricKind::Sum => PendingSeries::OverdueLevel(self.value),
             MetricKind::RisingSum
             | MetricKind::Histogram
@@ -161,7 +155,8 @@ impl<'a> MetricSeries<'a> {
     fn slowest_interval(&self, lost_at: UnixMillis, length: Millis) -> Millis {
         let mut interval = self.interval;
         for (_, timing) in &self.unsampled {
-            // Overdue series count too, because the lost data may have been their export.
+            // A series that was last seen before the loss may have exported during it. Without a measured
+            // interval, it is assumed to have the longest one.
             let may_be_slow = timing.time < lost_at;
             let assumed = may_be_slow.then(|| longest_interval(length));
             interval = interval.max(timing.shortest_interval().or(assumed));
@@ -199,7 +194,8 @@ impl ExportTracker {
             self.selection = origins.warmed_up_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
             return;
         };
-        // A selector is warmed up once it is no longer among the recently added ones.
+        // A selector is warmed up once all of its series have had time to export, at which point it leaves
+        // `added`.
         let is_warmed_up = |selector: &&Selector| {
             self.added.iter().all(|(_, added, _)| added.selectors().binary_search(selector).is_err())
         };
@@ -254,8 +250,12 @@ impl ExportTracker {
         newest
     }
 
-    /// Returns the series that are still active but did not export in the window that has just closed.
-    /// `is_pooled` returns whether a metric is summed over all sources.
+    /// Returns report entries for what the window that has just closed may lack: active series that did not
+    /// export, metrics that may have unknown series after a loss, and newly selected values that are only
+    /// lower bounds.
+    ///
+    /// `has_quota` returns whether a source has a dedicated partition, and `is_pooled` whether a metric is
+    /// summed over all sources.
     pub(crate) fn awaited_series<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a SeriesEntry>,
@@ -270,8 +270,8 @@ impl ExportTracker {
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let sampled_pooled_metrics: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
-        // A series that was already selected does not reveal the export interval of newly selected ones, in
-        // any source.
+        // For each recent change of the selection, the metrics of which it selects more series than before.
+        // Their known series do not reveal the export interval of the new ones, so those get a longer wait.
         let widened_by_change: Vec<BTreeSet<&str>> = self
             .added
             .iter()
@@ -294,10 +294,11 @@ impl ExportTracker {
 
             let lost_at = self.last_data_loss_time(source, has_quota(source));
             let interval = metric.slowest_interval(lost_at, length);
-            let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
+            let from_before_restart =
+                self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
             // Less than one interval after a loss or a start, the metric may have series that are still
             // unknown.
-            let longest_known = inherited.map_or(interval, |inherited| interval.max(*inherited));
+            let longest_known = from_before_restart.map_or(interval, |earlier| interval.max(*earlier));
             if is_within_interval(end.since(lost_at), longest_known) {
                 awaited.extend([unseen_metric_entry(source, name)]);
             }
@@ -331,6 +332,7 @@ impl ExportTracker {
             let needed = longest_interval(length).times(2);
             inherited
                 .retain(|source, _| end.since(self.last_data_loss_time(source, has_quota(source))) < needed);
+            // `sync_with_origins` saves these for the next restart.
             self.measured = Some(merge_export_intervals(inherited.clone(), metrics, length));
             self.inherited = Some(inherited);
         }

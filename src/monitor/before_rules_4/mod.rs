@@ -46,7 +46,8 @@ pub(crate) fn summarize(
     let mut summaries = SeriesTable::for_index(index);
     for (key, samples) in &window.levels {
         let last = samples.retained_samples().back().map(|(time, _)| *time);
-        if window.ended.get(key).is_none_or(|ended| Some(*ended) < last) {
+        let has_sample_after = |ended: &UnixNanos| last.is_some_and(|last| last > *ended);
+        if window.ended.get(key).is_none_or(has_sample_after) {
             *summaries.slot(key.series) = samples.statistics().map(summarize_gauge);
         }
     }
@@ -56,15 +57,16 @@ pub(crate) fn summarize(
         *total = total.plus(&amount);
         *count += samples as u64;
     };
+    let lower_bound_samples = 0; // A report marks a lower bound with a sample count of zero.
     let mut partial = BTreeSet::new();
     let mut without_baseline = Vec::new();
     for (stream, reported) in &window.cumulative {
         let (increase, is_complete) = streams.advance(*stream, reported, index);
-        // From rules 3 on, an incomplete increase is reported as a lower bound, which a sample count of zero
-        // marks. Earlier rules report the known part, or else list the series as lacking a baseline.
+        // From rules 3 on, an incomplete increase is reported as a lower bound. Earlier rules report the
+        // known part, or else list the series as lacking a baseline, which is an earlier total to subtract.
         if !is_complete && rules.partial_values_are_bounds() {
             partial.insert(stream.series);
-            add_increase(stream.series, increase.unwrap_or_default(), 0);
+            add_increase(stream.series, increase.unwrap_or_default(), 0); // Its sample count is set below.
         } else if let Some(increase) = increase {
             add_increase(stream.series, increase, reported.samples.values_by_time().count());
         } else {
@@ -80,7 +82,7 @@ pub(crate) fn summarize(
     without_baseline.retain(|series| !increases.contains_key(series));
     for (series, (amount, samples)) in increases {
         if let Some(entry) = index.entry(series) {
-            let samples = if partial.contains(&series) { 0 } else { samples };
+            let samples = if partial.contains(&series) { lower_bound_samples } else { samples };
             *summaries.slot(series) = Some(summarize_increase(entry.kind, amount, samples));
         }
     }

@@ -80,7 +80,8 @@ impl Streams {
         let mut samples = reported.samples.values_by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
-            // Counting rule 2: only a stream that is known to be new counts from zero.
+            // Only a stream that is known to be new counts from zero: it started while the monitor was
+            // running, and later than any stream that was evicted.
             None if start >= self.started_at && start > index.latest_evicted_start(series) => {
                 StreamPosition { last: Amount::default(), time: start }
             }
@@ -94,6 +95,7 @@ impl Streams {
         // The increase stays unknown if no sample follows the baseline, or if any step is unclear.
         let mut increase = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
+            // `restarts` means that the stream can reset to zero without a new start time.
             let falls = reported.restarts && amount.value < position.last.value;
             let fall = if !falls {
                 None
@@ -107,7 +109,7 @@ impl Streams {
             let rise = match fall {
                 None => Some(amount.increase_since(&position.last)),
                 Some(CounterDrop::Reset) => Some(amount.clone()),
-                Some(CounterDrop::OutOfOrder) => continue,
+                Some(CounterDrop::OutOfOrder) => continue, // The higher total already includes this sample.
                 Some(CounterDrop::Unclear) => None,
             };
             increase = increase.zip(rise).map(|(increase, rise)| increase.plus(&rise));

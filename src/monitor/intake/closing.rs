@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_documents::observation::{IncompleteSeries, SeriesKey, SeriesSummary, WindowSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
-use quorate_types::{SourceId, WindowIndex};
+use quorate_types::{SourceId, UnixMillis, WindowIndex};
 
 impl Monitor {
     /// Closes a window and any earlier open windows, and returns the window's summary.
@@ -33,8 +33,8 @@ impl Monitor {
         let mut awaited = SummariesByKind::new();
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
-            // Drop the series that only another window selects. Their samples are incomplete here, and differ
-            // between replicas.
+            // After a policy change, series of the other selection may be left over. Their samples are
+            // incomplete here, and differ between replicas.
             if self.selecting.has_leftovers() {
                 summaries.retain(|((key, _), _)| selection.includes_series(key));
             }
@@ -52,12 +52,10 @@ impl Monitor {
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);
         }
-        if self.selecting.take_cleanup_flag() {
-            for partition in self.dedicated.values_mut().chain([&mut self.others]) {
-                partition.drop_unselected_series(&mut self.selecting);
-            }
-        }
+        self.drop_deselected_series();
+
         let (summary, left_out) = self.summarize(window, summaries, awaited, heartbeats, incomplete);
+        // `unseen` lists the sources that may have lost samples in this window.
         let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
         self.export_tracker.record_data_losses(&unseen, window, self.parameters.window);
         self.crashes.record_unseen(&unseen);
@@ -66,6 +64,17 @@ impl Monitor {
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
+    /// Frees the series that no open window selects any more, if a policy change has left some.
+    fn drop_deselected_series(&mut self) {
+        if self.selecting.take_cleanup_flag() {
+            for partition in self.dedicated.values_mut().chain([&mut self.others]) {
+                partition.drop_unselected_series(&mut self.selecting);
+            }
+        }
+    }
+
+    /// Copies a closed window's diagnostics into the catalog: export intervals, counters whose first value
+    /// was too large to count, and series that have ended.
     fn update_catalog(&mut self, window: WindowIndex, summaries: &SortedSummaries) {
         let end = window.end_time(self.parameters.window);
         self.catalog.record_export_intervals(summaries, self.parameters.window, end);
@@ -87,6 +96,7 @@ impl Monitor {
     ) -> Option<IncompleteSeries> {
         let end = window.end_time(self.parameters.window);
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        // A series is cut off if one of its senders seems to have crashed before its final export.
         let cut_off = Vec::from_iter(partitions.flat_map(SourcePartition::take_cut_off_series));
         let mut list =
             IncompleteSeries { series: lower_bounds.into_iter().collect(), ..IncompleteSeries::default() };
@@ -97,13 +107,16 @@ impl Monitor {
         }
         let list = self.recent_losses.complete_list(list);
         self.crashes.hide_totals(summaries, list.as_ref(), end, self.lookback);
+
         let partitions = self.dedicated.values().chain([&self.others]);
         self.recent_losses
             .record_exports(|since| partitions.flat_map(move |partition| partition.senders_since(since)));
         list
     }
 
-    /// Builds a report's body. Returns it with the number of series that were left out.
+    /// Builds a report's body. In order of priority, it holds the list of `incomplete` series, the `sampled`
+    /// series, the `awaited` ones that did not export in this window, and `heartbeats` that no policy reads.
+    /// Records omitted sampled series as losses, and returns the body with their number.
     fn summarize(
         &mut self,
         window: WindowIndex,
@@ -138,15 +151,26 @@ impl Monitor {
             summary.series.append(&mut heartbeats.series);
         }
         self.active_sources.close(window, &mut summary, capacity);
-        self.tally.record_omitted(&left_out);
-        for (source, series) in &left_out {
-            // A series is omitted either for lack of capacity, or because its key has a second metric kind.
+        self.record_omitted_series(&left_out, &kind_conflicts, start);
+        (summary, left_out.values().sum())
+    }
+
+    /// Records a loss for each source with series that were `left_out` of the report on the window that
+    /// begins at `start`. `kind_conflicts` counts those that were omitted because their key has a second
+    /// metric kind. The rest did not fit.
+    fn record_omitted_series(
+        &mut self,
+        left_out: &BTreeMap<SourceId, usize>,
+        kind_conflicts: &BTreeMap<SourceId, usize>,
+        start: UnixMillis,
+    ) {
+        self.tally.record_omitted(left_out);
+        for (source, series) in left_out {
             let without_space = series - kind_conflicts.get(source).unwrap_or(&0);
             self.quotas.losses_mut(source).left_out = without_space as u64;
             let loss = if without_space > 0 { LossCause::ReportFull } else { LossCause::TwoTypes };
             self.record_loss(source, loss, start, start);
         }
-        (summary, left_out.values().sum())
     }
 
     /// Updates each source's quota and loss statistics for the status, after `window` has closed.
@@ -192,6 +216,7 @@ impl Monitor {
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
         let failed_scrapes =
             &partitions.flat_map(|partition| partition.exports().failed_scrapes(window)).collect();
+        // Only a dedicated partition has a quota of its own.
         let dedicated = self.dedicated.values_mut().map(|partition| (partition, true));
         for (partition, has_quota) in dedicated.chain([(&mut self.others, false)]) {
             let closing = Closing {
@@ -248,8 +273,8 @@ impl Monitor {
     }
 }
 
-/// Drops the carried values that must not be reported: those of a series that now arrives with another kind, and those
-/// of lineage, which is derived again in every window.
+/// Drops the values that are carried over from an earlier window but must not be reported: those of lineage,
+/// which is derived again in every window, and those of a series that now arrives with another metric kind.
 fn drop_replaced_series(summaries: &mut SortedSummaries) {
     summaries
         .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
@@ -260,7 +285,7 @@ fn drop_replaced_series(summaries: &mut SortedSummaries) {
         if !is_second_kind {
             return false;
         }
-        // `dedup_by` can remove only `next`, so the carried value must be there.
+        // `dedup_by` can remove only `next`, so move a carried value there.
         if kept_summary.is_awaiting_sample() {
             std::mem::swap(next, kept);
         }
@@ -273,11 +298,12 @@ fn drop_replaced_series(summaries: &mut SortedSummaries) {
 /// These are not omitted for lack of capacity.
 fn count_kind_conflicts(summaries: &SortedSummaries) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
-    let keys = summaries.iter().map(|(key, _)| key);
-    let pairs = keys.clone().zip(keys.skip(1));
-    // The kinds are compared first, because that is much cheaper than comparing keys.
-    for ((key, _), _) in pairs.filter(|((key, kind), (next, next_kind))| kind != next_kind && key == next) {
-        *counts.entry(key.source.clone()).or_default() += 1;
+    // The summaries are sorted, so the kinds of one key are neighbours.
+    for (((key, kind), _), ((next_key, next_kind), _)) in summaries.iter().zip(summaries.iter().skip(1)) {
+        // The kinds are compared first, because that is much cheaper than comparing keys.
+        if kind != next_kind && key == next_key {
+            *counts.entry(key.source.clone()).or_default() += 1;
+        }
     }
     counts
 }

@@ -33,8 +33,8 @@ impl Monitor {
 
         let mut points = batch.points_in_context().peekable();
         // Most requests contain a single source, so accepted points are added to its counters only when the
-        // source changes. No source has an empty name.
-        let mut source = "";
+        // source changes.
+        let mut source = ""; // No source has this name, so the first point sets it.
         let mut uncounted_accepted = 0;
         while let Some((point, context)) = points.next() {
             if !point.has_source(source) {
@@ -42,6 +42,7 @@ impl Monitor {
                 source = point.source();
             }
             let mut result = self.ingest_point(&point, context, source, now);
+            // The further parts of the same data point follow it directly.
             while let Some((part, context)) = points.next_if(|(next, _)| next.continues) {
                 result = result.and(self.ingest_point(&part, context, source, now));
             }
@@ -130,7 +131,7 @@ impl Monitor {
                         is_read && self.dedicated.contains_key(source),
                     );
                 }
-                // `record_not_finite_series` has already recorded the listed series individually.
+                // `is_listed` means that the batch names each refused series, and those were recorded above.
                 let is_recorded = *is_listed && tracks_senders;
                 if is_read
                     && !is_recorded
@@ -241,20 +242,14 @@ impl Monitor {
     ) -> Result<(), RefusalReason> {
         let time = point.sample.time.to_millis();
         let tracks_senders = self.parameters.rules.tracks_senders();
-        let is_end = point.sample.measure == SampleValue::Ended;
-        let window = WindowIndex::from_time(time, self.parameters.window);
+        let own_window = WindowIndex::from_time(time, self.parameters.window);
         // After a restart, the windows of the downtime still accept samples.
         let oldest_open =
             self.unreported.as_ref().map_or(self.oldest_open, |unreported| unreported.oldest_open);
-        // Prometheus dates an end marker back to the scrape that did not happen, and a timeout to its start.
-        // Under rules 4, such a point is not late, and takes effect in the oldest open window.
-        let is_backdated = || {
-            is_end
-                || (is_failed_scrape(point, context.role)
-                    && oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT)
-        };
-        let is_late = window < oldest_open && !(tracks_senders && is_backdated());
-        let window = window.max(oldest_open);
+        // Under rules 4, a backdated point is not late, and takes effect in the oldest open window.
+        let is_late = own_window < oldest_open
+            && !(tracks_senders && is_backdated(point, context, oldest_open.start(self.parameters.window)));
+        let window = own_window.max(oldest_open);
         if !is_late && time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);
         }
@@ -300,6 +295,16 @@ impl Monitor {
         }
         added
     }
+}
+
+/// Returns whether Prometheus has dated the point back by design: an end marker to the scrape that did not
+/// happen, or a scrape that timed out to its start. `open_since` is the start of the oldest open window.
+fn is_backdated(point: &BatchPoint<'_>, context: PointContext, open_since: UnixMillis) -> bool {
+    if point.sample.measure == SampleValue::Ended {
+        return true;
+    }
+    let lateness = open_since.since(point.sample.time.to_millis());
+    is_failed_scrape(point, context.role) && lateness <= SCRAPE_TIMEOUT
 }
 
 /// Describes how far a late or future timestamp is from the replica's clock. Returns an empty string for

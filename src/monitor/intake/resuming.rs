@@ -67,7 +67,8 @@ impl Monitor {
         let downtime = now.since(unreported.oldest_open.start(old_window));
         // In a long downtime, any sender may have been replaced.
         if downtime > self.lookback {
-            self.recent_losses.record_scope(&LossScope::All, |_| true, now);
+            let has_quota = |_: &_| true; // Not used for a loss of all sources.
+            self.recent_losses.record_scope(&LossScope::All, has_quota, now);
         }
         // Give relays time to deliver their backlog before the first report.
         let ready_at = now.plus(downtime.min(WAIT_FOR_RELAYS));
@@ -78,7 +79,8 @@ impl Monitor {
             self.oldest_open = self.oldest_open.max(first_reported);
         } else {
             // Windows of the old length cannot continue, so close all of them.
-            self.close_unreported(&mut unreported, WindowIndex::new(u64::MAX));
+            let after_all_windows = WindowIndex::new(u64::MAX);
+            self.close_unreported(&mut unreported, after_all_windows);
             self.parameters = self.parameters.with_window(window);
             self.selecting = self.selecting.to_empty();
             self.oldest_open = first_reported;
@@ -124,7 +126,8 @@ impl Monitor {
                     continue;
                 };
                 for (age, increase) in growth.increases {
-                    // Store a time instead of an age, because the window that reports it is not known yet.
+                    // `age` is how many windows ago the increase's period began, if known. Store that as a
+                    // time, because the window that reports it is not known yet.
                     let start = age.windows().map(|age| window.start(length).minus(length.times(age)));
                     let sum =
                         unreported.increases.entry(series.clone()).or_default().entry(start).or_default();
@@ -165,14 +168,15 @@ impl Unreported {
     }
 }
 
-/// Adds increases from unreported windows to a series' summary, and marks the series as sampled.
+/// Adds increases from unreported windows to a series' summary, and marks the series as sampled. Each
+/// increase comes with the age of its period's start, and those of the same age are summed.
 fn add_increases(series: &mut CombinedSeries, increases: impl Iterator<Item = (IncreaseAge, Quantity)>) {
     let mut growth = match std::mem::replace(&mut series.value, CombinedValue::Unchanged) {
         CombinedValue::Growth(growth) => *growth,
         CombinedValue::Level(_) | CombinedValue::Unchanged => CombinedGrowth::default(),
     };
     // The fold counts only the events of a sampled series. Marking this one as sampled must not make its
-    // carried value look new, so that value becomes doubtful and its rate unknown.
+    // value from an earlier window look new, so that value becomes only possible, and its rate unknown.
     if series.freshness != Freshness::Sampled {
         series.freshness = Freshness::Sampled;
         growth = CombinedGrowth {

@@ -99,8 +99,9 @@ impl<'a> SeriesCombiner<'a> {
         }
     }
 
-    /// Records what a stream shows about its sender: how regularly it exports, and whether it has restarted
-    /// or must export again. `interval` is the stream's established export interval.
+    /// Records what one sender's `stream` of the series shows about that sender: whether it exports
+    /// regularly, has reset its counter, or still owes an export. `interval` is the stream's export interval,
+    /// if that is known.
     fn record_timing(&mut self, stream: &Stream, interval: Option<Millis>, window: &StreamWindow<'_>) {
         self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
         // A process that has exported twice is long-running, even if an outage has hidden its interval.
@@ -115,6 +116,7 @@ impl<'a> SeriesCombiner<'a> {
         if stream.was_reset_in(window.closing) {
             self.reset_senders.push(window.key.sender);
         }
+        // An unfinished counter has had no final export, so a missing next one would show a crash.
         if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
             // A counter whose first increase is unknown predates this replica, so its process is long-running
             // and must export again within the longest interval.
@@ -151,10 +153,9 @@ impl<'a> SeriesCombiner<'a> {
         let has_earlier_sample = stream.first > UnixMillis::ZERO;
         let previous = has_earlier_sample.then_some(stream.newest);
         let total_times = totals.iter().flat_map(|totals| totals.samples.times());
-        let gap = stream.advance(
-            total_times.chain(deltas.into_iter().flat_map(SampleSet::times)).chain(export),
-            window.closing.lookback,
-        );
+        let delta_times = deltas.into_iter().flat_map(SampleSet::times);
+        let sample_times = total_times.chain(delta_times).chain(export);
+        let gap = stream.advance(sample_times, window.closing.lookback);
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         let elapsed = previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous));
         counter.begin_window(elapsed, stream.gaps, window.closing);
@@ -177,7 +178,9 @@ impl<'a> SeriesCombiner<'a> {
         true
     }
 
-    /// Returns the entry of the series whose streams were added, or `None` if none of them has a value.
+    /// Combines the streams that were added, one for each sender, into the report entry of their series.
+    /// Returns `None` if none has a value. `lost_until` is the end of a recent loss of the series' samples,
+    /// if there was one.
     pub(super) fn finish(
         &mut self,
         closing: &Closing<'_>,
@@ -187,7 +190,7 @@ impl<'a> SeriesCombiner<'a> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
         // After a start or a loss, a regular sender may look new.
         self.has_regular_sender |= lost_until.is_some();
-        let is_partial = lost_until > Some(closing.start());
+        let is_partial = lost_until.is_some_and(|until| until > closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let mut value = match entry.kind {
             MetricKind::Gauge => {
@@ -203,7 +206,10 @@ impl<'a> SeriesCombiner<'a> {
             MetricKind::Sum => {
                 CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
             }
-            MetricKind::RisingSum => self.growth(closing, freshness, None),
+            MetricKind::RisingSum => {
+                let observed_values = None;
+                self.growth(closing, freshness, observed_values)
+            }
             MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
                 self.growth(closing, freshness, Some(PooledValues::default()))
             }
@@ -257,8 +263,8 @@ impl<'a> SeriesCombiner<'a> {
         self.may_continue = false;
     }
 
-    /// Pools the statistics of a gauge's senders. Those that may have ended or been replaced are reported
-    /// separately, as doubt.
+    /// Pools the statistics of a gauge's senders, with the newest sample as the last value. Senders that may
+    /// have ended or been replaced are pooled separately, in `doubt`. Returns `None` without senders.
     fn gauge(&self) -> Option<CombinedLevel> {
         let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
         let latest_start = self.parts.iter().map(|part| part.stream.first).max()?;
@@ -268,10 +274,11 @@ impl<'a> SeriesCombiner<'a> {
                 || (part.freshness == Freshness::Carried && part.stream.newest >= latest_start)
         };
         // If no sender is on time, the newest one is assumed to still exist.
-        let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
-        let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
+        let is_none_on_time = !self.parts.iter().any(is_on_time);
+        let is_certain =
+            |part: &&Part<'_>| is_on_time(part) || (is_none_on_time && part.stream.newest == newest);
         let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
-        // Senders that have been unreachable for over a lookback no longer count at all.
+        // Senders that have long been unreachable no longer count at all.
         let overdue =
             self.parts.iter().filter(|part| !is_certain(part) && part.freshness > Freshness::LongUnreachable);
         let overdue = overdue.map(Part::level).reduce(pooled);
@@ -297,7 +304,9 @@ impl<'a> SeriesCombiner<'a> {
         CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, ..total }
     }
 
-    /// Returns the largest sum of `amount` over streams that may all have ended.
+    /// Returns the most that the senders which may have ended can contribute to a sum. `amount` maps a
+    /// sender's statistics to its contribution, of which only positive ones count. `freshness` is that of the
+    /// series' freshest sender.
     fn doubtful_part(&self, freshness: Freshness, amount: impl Fn(CombinedLevel) -> Quantity) -> Quantity {
         let amount = |part: &Part<'_>| amount(part.level()).max(Quantity::ZERO);
         let parts = self.parts.iter();
@@ -320,7 +329,8 @@ impl<'a> SeriesCombiner<'a> {
         candidates.sort_unstable_by(|one, other| other.cmp(one));
         let largest_candidates = candidates.into_iter().take(self.count_new_streams());
         let overdue = parts.filter(|part| !part.is_on_time() && !part.may_be_short_lived()).map(amount);
-        overdue.chain(largest_candidates).fold(Quantity::ZERO, Quantity::plus)
+        let possibly_ended = overdue.chain(largest_candidates);
+        possibly_ended.fold(Quantity::ZERO, Quantity::plus)
     }
 
     /// Counts the streams that may be short-lived, or that started after the last sample of an on-time
@@ -340,8 +350,10 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
-    /// Combines the increases and rates of a counter's streams. Increases of senders that may have ended
-    /// count as doubtful. For a histogram or summary, `values` collects the observed values.
+    /// Combines the increases and rates of a counter's senders. The increase of a sender that is on time is
+    /// certain. That of a late one which may export again is doubtful, so it only raises the upper bound.
+    /// `freshness` is that of the freshest sender. For a histogram or summary, `values` collects the observed
+    /// values.
     fn growth(
         &self,
         closing: &Closing<'_>,
@@ -349,13 +361,13 @@ impl<'a> SeriesCombiner<'a> {
         mut values: Option<PooledValues>,
     ) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
-        let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
+        let newest_window_start = WindowIndex::from_time(newest, closing.length).start(closing.length);
         // If short tasks export once each, the series stays current until the next task is overdue.
         let expects_next_task = freshness == Freshness::Overdue
             && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
         let longest_interval =
             self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
-        let duplicates = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
+        let duplicate_indexes = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
 
         let mut growth = CombinedGrowth::default();
         for (index, part) in self.parts.iter().enumerate() {
@@ -363,7 +375,7 @@ impl<'a> SeriesCombiner<'a> {
             let may_continue = part.may_export_again(counter, closing);
             // If all senders are overdue, the series keeps the value of its newest window with samples.
             let keeps_last_value = freshness == Freshness::Overdue
-                && part.stream.newest >= newest_window
+                && part.stream.newest >= newest_window_start
                 && (may_continue || expects_next_task);
             let is_certain = part.is_on_time() || keeps_last_value;
 
@@ -382,7 +394,7 @@ impl<'a> SeriesCombiner<'a> {
 
             growth.lacks_rates |= counter.is_undated;
             // During a deploy, count only one of a worker and its replacement.
-            if !duplicates.contains(&index) {
+            if !duplicate_indexes.contains(&index) {
                 self.add_rate(&mut growth, part, counter, closing);
             }
         }
@@ -394,8 +406,9 @@ impl<'a> SeriesCombiner<'a> {
         CombinedValue::Growth(Box::new(growth))
     }
 
-    /// Adds a counter's rate to its series' `growth`. A new increase from which no rate follows, such as that
-    /// of a task that exports once, is added to `unpaced` instead.
+    /// Adds one sender's rate to its series' `growth`. A new increase from which no rate follows, such as
+    /// that of a task that exports once, is added to `growth.unpaced` instead. A late sender without a new
+    /// increase adds nothing.
     fn add_rate(
         &self,
         growth: &mut CombinedGrowth,
@@ -404,6 +417,7 @@ impl<'a> SeriesCombiner<'a> {
         closing: &Closing<'_>,
     ) {
         let Pace { increase, elapsed } = counter.newest_pace();
+        // A longer time than a value stays valid counts only if the increase is known to cover an outage.
         let has_measured_period =
             elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
         // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
@@ -411,12 +425,14 @@ impl<'a> SeriesCombiner<'a> {
         // The deltas of processes that share an identity overlap.
         let covered =
             if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
-        if !has_measured_period && is_worker && covered > closing.length {
+        let is_workers_first_increase = !has_measured_period && is_worker && covered > closing.length;
+        let is_on_time = part.freshness > Freshness::Overdue;
+        if is_workers_first_increase {
             // Use the period that the increase covers, until the worker's next export is overdue.
             if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                 growth.add_rate(increase, covered);
             }
-        } else if has_measured_period && part.freshness > Freshness::Overdue {
+        } else if has_measured_period && is_on_time {
             // The usual case: the sender is on time, and the time between its samples is known.
             let pace = counter.pace();
             growth.add_rate(pace.increase, pace.elapsed);
@@ -450,17 +466,21 @@ impl Part<'_> {
 
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
     fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
-        let elapsed = counter.newest_pace().elapsed;
-        if self.stream.first == self.stream.newest {
-            // The period of a task's only export is its lifetime, which must not lower the share of long tasks.
-            slowest.unwrap_or(Millis::ZERO)
-        } else if (self.is_one_process && counter.covered() > Millis::ZERO) || elapsed == Millis::ZERO {
-            // The stated periods are reliable for one process, and the only ones if no time has elapsed.
-            counter.covered()
+        let has_exported_once = self.stream.first == self.stream.newest;
+        if has_exported_once {
+            // The period of a task's only export is its lifetime, which must not lower the weight of long
+            // tasks.
+            return slowest.unwrap_or(Millis::ZERO);
+        }
+        let stated_period = counter.covered();
+        let since_previous_export = counter.newest_pace().elapsed;
+        // Processes that share an identity take turns, so one export represents all of them. A delta without
+        // a start time states no period.
+        let is_stated_period_reliable = self.is_one_process && stated_period > Millis::ZERO;
+        if is_stated_period_reliable || since_previous_export == Millis::ZERO {
+            stated_period
         } else {
-            // Processes that share an identity take turns, so one export stands for all of them. A delta without a
-            // start time states no period.
-            elapsed
+            since_previous_export
         }
     }
 

@@ -89,8 +89,11 @@ impl Dip {
         dip
     }
 
-    /// Like [`Self::deepen`], for a sender that has kept running. Returns `None` if the earlier total is so
-    /// small that new events could easily reach it again.
+    /// Returns the dip after a running total fell from `before` to `after` although its sender kept running.
+    /// A dip remembers the peak total, so that a later return to it is not counted as new events. `earlier`
+    /// is the dip in progress, if any.
+    ///
+    /// Returns `None` if the peak is so small that new events could easily reach it again.
     fn without_restart(
         earlier: Option<Box<Self>>,
         before: &Amount,
@@ -98,10 +101,14 @@ impl Dip {
         at: UnixMillis,
     ) -> Option<Box<Self>> {
         // The earlier dip continues only if the total has not risen since.
-        let mut dip = Self::deepen(earlier.filter(|dip| dip.bottom == before.value), before, after, at);
+        let continued = earlier.filter(|dip| dip.bottom == before.value);
+        let mut dip = Self::deepen(continued, before, after, at);
         // After a deep fall, the observed system may have been reset, so only a return in one step counts as
         // a correction.
-        if matches!(CounterDrop::classify(dip.peak.value, after, || false), CounterDrop::Reset) {
+        let comes_back = || false; // Only the depth of the fall matters here.
+        let is_deep_fall =
+            matches!(CounterDrop::classify(dip.peak.value, after, comes_back), CounterDrop::Reset);
+        if is_deep_fall {
             dip.steps = 1;
         }
         (dip.peak.value >= MIN_STORED_TOTAL).then_some(dip)
@@ -120,13 +127,16 @@ impl Counter {
         Self { total: zero_at.map(|at| RunningTotal { at, ..RunningTotal::default() }), ..Self::default() }
     }
 
-    /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
+    /// Clears the counter for a new window with samples, keeping its running total and the previous window's
+    /// pace (its increase and the time that took). `elapsed` is the time since the previous sample, or zero
+    /// without one. `gaps` are the recent times between samples.
     pub(super) fn begin_window(&mut self, elapsed: Millis, gaps: Gaps, closing: &Closing<'_>) {
         let [previous, _] = self.paces;
         // `pace` may average this window with the previous one. Forget a previous one that covers an outage,
         // unless this one is too short to give a rate by itself.
         let follows_outage = self.is_catching_up || previous.elapsed > closing.lookback;
-        let is_short = || elapsed.times(2) < gaps.usual(closing.lookback).unwrap_or(closing.length);
+        let usual_gap = || gaps.usual(closing.lookback).unwrap_or(closing.length);
+        let is_short = || elapsed.times(2) < usual_gap();
         let earlier = if !follows_outage || is_short() { previous } else { Pace::default() };
         let paces = [Pace { increase: Quantity::ZERO, elapsed }, earlier];
         *self = Self { total: self.total.take(), paces, ..Self::default() };
@@ -135,6 +145,9 @@ impl Counter {
     /// Turns a window's running totals into increases, and adds them to the counter and to `increases`. An
     /// increase whose period is unknown is added as doubtful. `gaps` are the stream's gaps before this
     /// window.
+    ///
+    /// `totals.restarts` means that the counter can reset without a new start time. A dip is a fall that may
+    /// have been an error, so a return to the earlier total may be a correction instead of new events.
     pub(super) fn add_totals(
         &mut self,
         totals: &CumulativeSamples,
@@ -182,7 +195,8 @@ impl Counter {
             };
             // A dip ends once the total has recovered, or when it is too old to be corrected.
             dip.take_if(|dip| total.value >= dip.peak.value || time.since(dip.at) > SERIES_IDLE_TIMEOUT);
-            self.was_reset |= totals.restarts && self.total() > Some(total.value);
+            let has_fallen = self.total().is_some_and(|previous| previous > total.value);
+            self.was_reset |= totals.restarts && has_fallen;
             self.total = Some(RunningTotal { amount: total.clone(), at: time, dip });
             if let Some(correction) = correction {
                 self.add_undated(&correction, increases);
@@ -196,6 +210,7 @@ impl Counter {
         }
     }
 
+    /// Adds a window's delta samples to the counter and to `increases`, each for the period that it states.
     pub(super) fn add_deltas(
         &mut self,
         deltas: &SampleSet<(UnixNanos, Amount)>,
@@ -205,7 +220,8 @@ impl Counter {
         for (time, (start, increase)) in deltas.retained_samples() {
             // A delta without a start time has no known period.
             let since = if *start == UnixNanos::ZERO { time } else { start };
-            self.add(increase, since.to_millis(), time.to_millis(), false, closing, increases);
+            let covers_outage = false;
+            self.add(increase, since.to_millis(), time.to_millis(), covers_outage, closing, increases);
         }
     }
 
@@ -316,7 +332,7 @@ fn covers_outage(since: UnixMillis, until: UnixMillis, gaps: Gaps, window: &Stre
     let gap = until.since(since);
     let follows_loss = window.lost_until.is_some_and(|lost_until| since < lost_until);
     let is_unusual = match gaps.usual(closing.lookback) {
-        // A pair's gaps are uneven, so one with a lost sample can look normal.
+        // Two servers that take turns to scrape leave uneven gaps, so one with a lost sample can look normal.
         Some(_) if follows_loss && window.is_paired => true,
         Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
         // Without a usual gap, only an expired value or a known loss indicates an outage.

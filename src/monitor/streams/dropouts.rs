@@ -10,6 +10,7 @@ use crate::{
     point::MetricKind,
     senders::{SenderId, WindowExports},
     series::{SeriesIndex, SeriesTable},
+    windows::StreamKey,
 };
 use quorate_documents::observation::{
     SeriesSummary,
@@ -21,8 +22,9 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 const KEPT_FOR_LOOKBACKS: u64 = 5;
 
 impl SenderStreams {
-    /// Gives a summary to each summed level that has expired without an end marker while its sender still
-    /// exports. Its last value may still be true, so it stays a possible part of the sum for a few lookbacks.
+    /// Gives a summary to each dropout: a gauge or up-down counter whose value has expired without an end
+    /// marker, while its sender still exports. Its last value may still be true, so it stays a possible part
+    /// of its metric's sums for a while.
     pub(super) fn keep_dropouts(
         &mut self,
         closing: &Closing<'_>,
@@ -33,26 +35,8 @@ impl SenderStreams {
         // Only sums keep such values. Some senders omit a series instead of sending 0, and an alert on a
         // maximum must then end.
         let Some(sums) = closing.sums else { return };
-        let oldest_kept = closing.end().minus(closing.lookback.times(KEPT_FOR_LOOKBACKS));
-        let still_exports = |sender: SenderId| {
-            sender == SenderId::UNKNOWN
-                || exports.contains_key(&sender)
-                || self
-                    .exports
-                    .earlier(sender)
-                    .is_some_and(|earlier| earlier.export.at >= closing.oldest_live())
-        };
-        let mut dropouts = Vec::new();
-        for (key, stream) in &self.streams {
-            if let StreamValue::Level(last) = stream.value
-                && (oldest_kept..closing.oldest_live()).contains(&stream.newest)
-                && !stream.has_ended
-                && summaries.slot(key.series).is_none()
-                && still_exports(key.sender)
-            {
-                dropouts.push((stream.newest, *key, last));
-            }
-        }
+
+        let mut dropouts = self.find_dropouts(closing, exports, summaries);
         if dropouts.is_empty() {
             return;
         }
@@ -75,6 +59,8 @@ impl SenderStreams {
             let Some(latest_start) = latest_starts.get(&(&entry.key.source, &entry.key.name)) else {
                 continue;
             };
+            // A stream that began later than the dropout, and not long before its last sample, may be its
+            // replacement.
             let may_be_replaced = *latest_start > stream.first.max(newest.minus(closing.lookback));
             if !may_be_replaced && sums.is_read_by_selector(&entry.key) {
                 stream.is_unreachable = true;
@@ -82,8 +68,40 @@ impl SenderStreams {
             }
         }
     }
+
+    /// Returns the streams whose value has recently expired without an end marker, while their sender still
+    /// exports and their series has no summary. Each comes with the time and the value of its last sample.
+    fn find_dropouts(
+        &self,
+        closing: &Closing<'_>,
+        exports: &WindowExports,
+        summaries: &mut SeriesTable<SeriesSummary>,
+    ) -> Vec<(UnixMillis, StreamKey, Quantity)> {
+        let oldest_kept = closing.end().minus(closing.lookback.times(KEPT_FOR_LOOKBACKS));
+        let recently_expired = oldest_kept..closing.oldest_live();
+        let exported_recently = |sender| {
+            self.exports.earlier(sender).is_some_and(|earlier| earlier.export.at >= closing.oldest_live())
+        };
+        let may_still_export = |sender: SenderId| {
+            sender == SenderId::UNKNOWN || exports.contains_key(&sender) || exported_recently(sender)
+        };
+        let mut dropouts = Vec::new();
+        for (key, stream) in &self.streams {
+            if let StreamValue::Level(last) = stream.value
+                && recently_expired.contains(&stream.newest)
+                && !stream.has_ended
+                && summaries.slot(key.series).is_none()
+                && may_still_export(key.sender)
+            {
+                dropouts.push((stream.newest, *key, last));
+            }
+        }
+        dropouts
+    }
 }
 
+/// Returns the summary of a series that may still have the value `last`. It only widens the range of a sum,
+/// and has no value by itself.
 fn possible_level(kind: MetricKind, last: Quantity) -> SeriesSummary {
     let doubt = if kind == MetricKind::Sum {
         LevelDoubt::Sum { fall: Quantity::ZERO, rise: Quantity::ZERO }

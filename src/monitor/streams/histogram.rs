@@ -17,13 +17,13 @@ impl PooledValues {
     /// doubtful.
     pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
         let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
-        let scaled = |amount: &Amount| {
+        let weighted_count_and_sum = |amount: &Amount| {
             let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
             (count.saturating_mul(weight), amount.sum.times(weight.cast_signed()))
         };
         let values = &mut self.0;
         if is_certain {
-            let (count, sum) = scaled(&counter.newest);
+            let (count, sum) = weighted_count_and_sum(&counter.newest);
             values.count = values.count.saturating_add(count);
             values.sum = values.sum.plus(sum);
             if let Some(buckets) = counter.newest.buckets.as_ref().map(|buckets| buckets.times(weight)) {
@@ -38,13 +38,16 @@ impl PooledValues {
             values.doubtful_quantiles = None;
         } else if !is_certain && counter.newest.value > Quantity::ZERO {
             let own = upper_quantiles(&counter.newest);
-            let earlier = if values.doubtful_count == 0 { own } else { values.doubtful_quantiles };
-            values.doubtful_quantiles = own
-                .zip(earlier)
-                .map(|(own, earlier)| std::array::from_fn(|index| own[index].max(earlier[index])));
+            values.doubtful_quantiles = match (own, values.doubtful_quantiles) {
+                _ if values.doubtful_count == 0 => own, // These are the first doubtful values.
+                (Some(own), Some(earlier)) => {
+                    Some(std::array::from_fn(|index| own[index].max(earlier[index])))
+                }
+                (None, _) | (_, None) => None,
+            };
         }
         let mut add_doubtful = |amount: &Amount| {
-            let (count, sum) = scaled(amount);
+            let (count, sum) = weighted_count_and_sum(amount);
             values.doubtful_count = values.doubtful_count.saturating_add(count);
             values.doubtful_sum = values.doubtful_sum.plus(sum);
         };

@@ -146,6 +146,8 @@ impl SenderStreams {
         let mut overdue = BTreeSet::new();
         let mut cut_off = BTreeSet::new();
         let mut turnover = TurnoverFinder::default();
+
+        // The streams, one for each sender, are sorted by series. Each round combines those of one series.
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
             let entry = index.entry(series);
             let lost_until = entry.and_then(|entry| closing.losses.lost_until(&entry.key, closing.has_quota));
@@ -180,16 +182,20 @@ impl SenderStreams {
             }
             combiner.clear();
         }
+
+        // Relate the series to each other: which were replaced in a deploy, and which just stopped.
         turnover.mark(index, export_spread(closing.length), &mut summaries);
         self.keep_dropouts(closing, &exports, index, &mut summaries);
         cut_off.extend(self.find_cut_off_senders(overdue, export_spread(closing.length)));
         self.record_cut_off_series(&cut_off, index);
         self.exports.finish(exports, closing.oldest_live());
         self.exporting_since =
-            self.exports.has_senders().then(|| self.exporting_since.unwrap_or(closing.end()));
+            if self.exports.has_senders() { self.exporting_since.or(Some(closing.end())) } else { None };
         summaries
     }
 
+    /// Records every series of the `senders` that seem to have crashed, so that the report can list it as
+    /// incomplete.
     fn record_cut_off_series(&mut self, senders: &BTreeSet<(&SourceId, SenderId)>, index: &SeriesIndex) {
         if senders.is_empty() {
             return;
@@ -205,6 +211,9 @@ impl SenderStreams {
 
     /// Returns the `overdue` senders that seem to have crashed. A process that shuts down cleanly sends a
     /// final export before it is due, so a sender is cleared only if its last export came early.
+    ///
+    /// Each sender comes with its source and the time of its last export. The samples of one export are at
+    /// most `spread` apart.
     fn find_cut_off_senders<'a>(
         &self,
         overdue: BTreeSet<(&'a SourceId, SenderId, UnixMillis)>,
@@ -219,11 +228,13 @@ impl SenderStreams {
             counters.filter_map(|(key, stream)| Some((key.sender, stream.newest, stream.is_early?))),
         );
         for (source, sender, at) in overdue {
-            let mut last_export =
-                last_samples.range((sender, at.minus(spread), false)..=(sender, at.plus(spread), true));
+            // Selects the sender's samples around that time, whether they were early or not.
+            let of_last_export = (sender, at.minus(spread), false)..=(sender, at.plus(spread), true);
+            let mut samples = last_samples.range(of_last_export).peekable();
             // All counters with a known interval must agree. A young one whose only gap includes a lost
             // export wrongly seems early.
-            if last_export.clone().next().is_none() || !last_export.all(|(_, _, is_early)| *is_early) {
+            let has_exited_cleanly = samples.peek().is_some() && samples.all(|(_, _, is_early)| *is_early);
+            if !has_exited_cleanly {
                 cut_off.push((source, sender));
             }
         }
@@ -249,31 +260,40 @@ impl SenderStreams {
         }
         let mut old_totals = BTreeMap::new();
         for (key, totals) in &samples.cumulative {
-            if !self.streams.contains_key(key) {
-                let zero_at = index.entry(key.series).and_then(|entry| {
-                    let (_, first) = totals.samples.values_by_time().next()?;
-                    // An exporter that reads its totals from a database states a new start time after each
-                    // restart. So a first value that continues an earlier stream's total must not count from
-                    // zero.
-                    let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
-                    // A sender that was already exporting can continue only its own total.
-                    let may_replace = |sender| sender == key.sender || !self.exports.is_periodic(key.sender);
-                    let continues_old_total = old
-                        .iter()
-                        .any(|(sender, continued)| continued.contains(&first.value) && may_replace(*sender));
-                    if continues_old_total {
-                        // A small total may also be a burst of new events, so record it as being in doubt.
-                        let may_be_coincidence = first.value < UNMISTAKABLE_TOTAL;
-                        if may_be_coincidence {
-                            self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
-                        }
-                        return None;
-                    }
-                    self.time_of_zero(closing, key, totals, exports.get(&key.sender), entry, index)
-                });
-                self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
+            if self.streams.contains_key(key) {
+                continue;
             }
+            // The time at which the counter was zero, or `None` if its first value is only a baseline.
+            let mut zero_at = None;
+            if let Some(entry) = index.entry(key.series)
+                && let Some((_, first)) = totals.samples.values_by_time().next()
+            {
+                let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
+                if !self.continues_old_total(key.sender, first.value, old) {
+                    zero_at = self.time_of_zero(closing, key, totals, exports.get(&key.sender), entry, index);
+                } else if first.value < UNMISTAKABLE_TOTAL {
+                    // A small total may also be a burst of new events, so record it for the status.
+                    self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
+                }
+            }
+            self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
         }
+    }
+
+    /// Returns whether the `first_value` of a new counter from `sender` continues one of the `old_totals` of
+    /// its series, and so must not count from zero. An exporter that reads its totals from a database states
+    /// a new start time after each restart.
+    fn continues_old_total(
+        &self,
+        sender: SenderId,
+        first_value: Quantity,
+        old_totals: &[(SenderId, RangeInclusive<Quantity>)],
+    ) -> bool {
+        // A sender that was already exporting can continue only its own total.
+        let may_replace = |old_sender| old_sender == sender || !self.exports.is_periodic(sender);
+        old_totals
+            .iter()
+            .any(|(old_sender, continued)| continued.contains(&first_value) && may_replace(*old_sender))
     }
 
     /// Returns, for each stream of the series whose total took many exports to build up, the range of values
@@ -283,16 +303,21 @@ impl SenderStreams {
             let StreamValue::Counter(counter) = &stream.value else { return None };
             let total = counter.total()?;
             // A continued total has risen by at most four recent increases, plus 5%.
-            let step = counter.newest.value.times(4);
-            let is_old = stream.first < stream.newest && total >= MIN_STORED_TOTAL && total > step;
-            is_old.then_some((key.sender, total..=total.plus(step).plus(total.divided_by(20)?)))
+            let recent_rise = counter.newest.value.times(4);
+            let five_percent = total.divided_by(20)?;
+            let has_exported_twice = stream.first < stream.newest;
+            let is_old = has_exported_twice && total >= MIN_STORED_TOTAL && total > recent_rise;
+            is_old.then_some((key.sender, total..=total.plus(recent_rise).plus(five_percent)))
         };
         self.streams.range(StreamKey::all_of(series)).filter_map(continued).collect()
     }
 
-    /// Returns a time at which a new cumulative stream was still zero. That follows from a recent start time,
-    /// or from an earlier export of its process without it. If there is none, a first value that may be new
-    /// events is recorded in `large_first_values`.
+    /// Returns a time at which a new cumulative counter was still zero, so that its first value counts as new
+    /// events. That follows from a recent start time, or from an earlier export of its process without it.
+    /// `export` is the sender's export in this window.
+    ///
+    /// Returns `None` if the first value may be an old total. If it may also be new events, it is recorded in
+    /// `large_first_values` for the status.
     fn time_of_zero(
         &mut self,
         closing: &Closing<'_>,
@@ -302,18 +327,18 @@ impl SenderStreams {
         entry: &SeriesEntry,
         index: &SeriesIndex,
     ) -> Option<UnixMillis> {
-        let earlier = self
+        let earlier_of_sender = self
             .exports
             .earlier(key.sender)
             .filter(|earlier| is_fully_received(earlier.export, entry, closing));
         // Only an export of the same process shows that this process did not have the counter yet.
-        let own = if key.sender.is_one_process() { earlier } else { None };
+        let earlier_of_process = if key.sender.is_one_process() { earlier_of_sender } else { None };
 
         // The stream started while the monitor was running, and cannot have been evicted.
         if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
             let start = key.start.to_millis();
-            return Some(match (own, earlier) {
-                (Some(own), _) => start.max(own.export.at),
+            return Some(match (earlier_of_process, earlier_of_sender) {
+                (Some(earlier), _) => start.max(earlier.export.at),
                 // Whichever process has the counter, it would have exported it within the last lookback.
                 (None, Some(_)) => start.max(closing.start().minus(closing.lookback)),
                 (None, None) => start,
@@ -321,8 +346,9 @@ impl SenderStreams {
         }
 
         let (time, first) = totals.samples.values_by_time().next()?;
-        // A target that joins those that are already scraped has usually just started.
-        let has_joined = earlier.is_none()
+        // A scrape target that joins others has usually just started. That is no proof, so its first value
+        // is only recorded.
+        let has_joined = earlier_of_sender.is_none()
             && export.is_some()
             && key.start == UnixNanos::ZERO
             && self.exporting_since.is_some_and(|since| since < closing.oldest_live());
@@ -336,20 +362,21 @@ impl SenderStreams {
 
         // Without a usable start time, only the same process's earlier export can show that the counter is
         // new.
-        let own = own?;
-        if own.has_evicted_counter
+        let earlier_of_process = earlier_of_process?;
+        if earlier_of_process.has_evicted_counter
             || may_have_older_total(entry, index)
-            || !is_same_target(own.export, export, entry)
+            || !is_same_target(earlier_of_process.export, export, entry)
         {
             return None;
         }
         // An exporter can also start to show an old total, so the first value must fit a credible rate.
-        let period = time.to_millis().since(own.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
+        let period =
+            time.to_millis().since(earlier_of_process.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
         if first.value > largest_credible_first_value(period) {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
             return None;
         }
-        Some(own.export.at)
+        Some(earlier_of_process.export.at)
     }
 
     /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
@@ -391,17 +418,18 @@ impl SenderStreams {
         let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
         let mut buckets = 0;
         self.streams.retain(|key, stream| {
-            // A total is the baseline of the next increase. A regular counter shows that its successor is
-            // long-running, and not a task that exports once.
-            let is_kept = stream.has_total() || stream.is_regular_counter(closing);
+            // Two kinds of stream outlive their value. A total is the baseline of the next increase. A
+            // regular counter shows that its successor is long-running, and not a task that exports once.
+            let is_kept_while_idle = stream.has_total() || stream.is_regular_counter(closing);
             let is_needed = stream.is_live(closing)
                 || stream.is_unreachable
                 || stream.may_be_slow_level(closing)
                 || stream.is_recent_counter(closing)
-                || (is_kept && stream.newest >= idle_since);
+                || (is_kept_while_idle && stream.newest >= idle_since);
             if is_needed {
                 buckets += stream.bucket_count();
             } else if stream.has_total() {
+                // If this counter returns, it must not be taken for a new one and counted from zero.
                 index.forget_stream(key.series, key.start);
                 self.exports.record_evicted_counter(key.sender);
             }
@@ -465,7 +493,7 @@ fn is_same_target(earlier: Export, current: Option<&Export>, entry: &SeriesEntry
             let is_recording_rule = entry.key.name.contains(':');
             current.is_some_and(|current| current.labels == earlier.labels) && !is_recording_rule
         }
-        None => false,
+        None => false, // That window had scrapes of several targets.
     }
 }
 

@@ -29,10 +29,11 @@ pub(crate) fn surplus(
     // Compare series by key, because their IDs depend on arrival order.
     let name = |key: &StreamKey| index.entry(key.series).map(|entry| (&*entry.key, entry.kind));
     let source = |key: &StreamKey| index.entry(key.series).map(|entry| &entry.key.source);
+    // Sort by source, and within a source from the newest stream to the oldest.
     streams.sort_unstable_by(|(key, time, _), (other, other_time, _)| {
         let by_source = source(key).cmp(&source(other));
-        let by_time = (other_time, other.start).cmp(&(time, key.start));
-        by_source.then(by_time).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
+        let newest_first = (other_time, other.start).cmp(&(time, key.start));
+        by_source.then(newest_first).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
     });
 
     // Rank each stream by the memory that it and its source's newer streams use.

@@ -87,18 +87,16 @@ impl Gaps {
         self.iter().filter(|gap| *gap <= lookback).max()
     }
 
-    /// Returns the gap that is normal for the stream. One long gap does not make the next one normal.
+    /// Returns the usual time between the stream's samples, or `None` if it is unknown. One long gap does not
+    /// make the next one normal. The lookback is how long a value stays valid without a new sample.
     pub(super) fn usual(self, lookback: Millis) -> Option<Millis> {
         let mut sorted = self.0;
         sorted.sort_unstable();
         let [_, third_longest, second_longest, _] = sorted.map(|gap| Millis::new(gap.into()));
-        // With at least three gaps, ignore the longest as an outlier. Two gaps above the lookback show a slow
-        // stream.
-        if third_longest > Millis::ZERO || second_longest > lookback {
-            Some(second_longest)
-        } else {
-            self.interval(lookback)
-        }
+        let has_three_gaps = third_longest > Millis::ZERO; // Unused slots are zero.
+        let is_slow_stream = second_longest > lookback;
+        // In both cases, the longest gap can be ignored as an outlier.
+        if has_three_gaps || is_slow_stream { Some(second_longest) } else { self.interval(lookback) }
     }
 }
 
@@ -131,6 +129,8 @@ impl Stream {
     }
 
     /// Records the times of a window's samples, oldest first. Returns the longest gap before one of them.
+    ///
+    /// Also sets `is_early`, because a process that shuts down cleanly exports before it is due.
     pub(super) fn advance(&mut self, times: impl Iterator<Item = UnixMillis>, lookback: Millis) -> Millis {
         let mut longest = Millis::ZERO;
         for time in times {
@@ -158,13 +158,15 @@ impl Stream {
     /// Applies the window's end marker, if it has one. Prometheus also writes end markers when a scrape
     /// fails, which does not show that the sender has exited. Also updates whether the stream is unreachable.
     pub(super) fn apply_end_marker(&mut self, marker: Option<UnixMillis>, window: &StreamWindow<'_>) {
-        let ends = !self.has_ended && marker >= Some(self.newest);
-        self.has_ended |= ends;
+        let ends_now = !self.has_ended && marker.is_some_and(|marker| marker >= self.newest);
+        self.has_ended |= ends_now;
+
         let age = window.closing.end().since(self.newest);
-        let may_be_scrape_failure = ends || (self.is_unreachable && self.has_ended);
+        let ended_while_unreachable = self.is_unreachable && self.has_ended;
+        let has_failed_since = window.failed_scrape.is_some_and(|failed_at| failed_at > self.newest);
         let scrapes_fail =
-            may_be_scrape_failure && window.failed_scrape > Some(self.newest) && age <= SERIES_IDLE_TIMEOUT;
-        // A level that exports less than once per lookback is unreachable between its samples.
+            (ends_now || ended_while_unreachable) && has_failed_since && age <= SERIES_IDLE_TIMEOUT;
+        // A gauge whose value expires before its next export counts as unreachable until then.
         let is_merely_slow = !self.is_live(window.closing)
             && self.may_be_slow_level(window.closing)
             && self.gaps.iter().any(|gap| !is_overdue(age, gap));
@@ -192,6 +194,8 @@ impl Stream {
     }
 
     /// Returns the export interval, once the stream has been watched for long enough to have shown its longest gap.
+    ///
+    /// The lookback is how long a value stays valid without a new sample. A longer gap is an outage.
     pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
         let closing = window.closing;
         // A task that exports once more as it exits has one short gap, which is no interval. So require all

@@ -72,11 +72,12 @@ impl TurnoverFinder {
             if latest_start_by_metric.is_empty() {
                 break; // Without a new series, none can have been replaced.
             }
-            let newest = newest.plus(spread);
-            if latest_start_by_metric.get(&metric_of(series)) > Some(&newest) {
+            let last_export_end = newest.plus(spread);
+            let latest_start = latest_start_by_metric.get(&metric_of(series));
+            if latest_start.is_some_and(|start| *start > last_export_end) {
                 set_turnover(series, Turnover::MayBeReplaced);
-                let earliest = silent_since.entry(metric_of(series)).or_insert(newest);
-                *earliest = newest.min(*earliest);
+                let earliest = silent_since.entry(metric_of(series)).or_insert(last_export_end);
+                *earliest = last_export_end.min(*earliest);
             }
         }
 
@@ -91,7 +92,8 @@ impl TurnoverFinder {
         }
     }
 
-    /// Returns the gauges that differ only in their release. They may all measure the same thing, such as a queue.
+    /// Returns the gauges that differ only in the release of their software, each with its mark. They may all
+    /// measure the same thing, such as a queue, so their sum is not certain.
     fn gauges_of_several_releases(&self, index: &SeriesIndex) -> Vec<(SeriesId, Turnover)> {
         let is_release = |name: &String| RELEASE_ATTRIBUTES.contains(&name.as_str());
         let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
@@ -106,7 +108,8 @@ impl TurnoverFinder {
                 groups.entry((&key.name, &key.attributes, &key.source, other_attributes)).or_default();
             releases.insert(&key.resource, *series);
         }
-        // Marking the releases as replacing each other turns their sum into a range.
+        // In each group, the first release is marked as replaced by the second, and the rest as further ones.
+        // That turns their sum into a range.
         let marks =
             [Turnover::MayBeReplaced, Turnover::New].into_iter().chain(repeat(Turnover::FurtherRelease));
         let shared = groups.into_values().filter(|releases| releases.len() > 1);

@@ -8,8 +8,11 @@ use std::collections::BTreeSet;
 use super::{Closing, Freshness, Part, StreamValue, is_overdue};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// Returns the indexes of the parts whose rate must not count. Each new worker is paired with the counter
-/// that seems to have ended nearest to its start, and only one rate of the pair counts.
+/// Returns the indexes of the `parts` (a series' senders) whose rate must not count, because a deploy would
+/// otherwise double the total. Each new worker is paired with the counter that seems to have ended nearest to
+/// its start, and only one rate of the pair counts.
+///
+/// `recent_times` has the time of each recent counter's last sample, including those whose value has expired.
 pub(super) fn duplicate_rates(
     parts: &[Part<'_>],
     recent_times: &[UnixMillis],
@@ -23,7 +26,8 @@ pub(super) fn duplicate_rates(
     // An expired counter has no part, so it gets an index beyond `parts`. Pairing it keeps its successor from
     // replacing another counter.
     let expired = recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
-    let mut ended = BTreeSet::from_iter(expired.zip(parts.len()..));
+    let unused_indexes = parts.len()..;
+    let mut ended = BTreeSet::from_iter(expired.zip(unused_indexes));
     let mut new_workers = BTreeSet::new();
     let shortest_interval = parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
     for (index, part) in parts.iter().enumerate() {
@@ -37,21 +41,31 @@ pub(super) fn duplicate_rates(
     }
     for (start, successor) in new_workers {
         let stream = parts[successor].stream;
-        // The predecessor ended before the worker's start, or between that and its first export.
-        let before = ended.range(..(start, 0)).next_back();
-        let after = ended.range((start, 0)..(stream.first, 0)).next();
-        let nearest =
-            before.into_iter().chain(after).min_by_key(|(at, _)| at.since(start).max(start.since(*at)));
-        let Some(&(at, predecessor)) = nearest else { continue };
+        let Some((at, predecessor)) = nearest_ended(&ended, start, stream.first) else { continue };
         ended.remove(&(at, predecessor));
         if let Some(old) = parts.get(predecessor).filter(|old| old.freshness == Freshness::Carried) {
             // A first export includes the time before the worker was ready, so the higher rate counts until
             // the second export.
-            let is_starting = stream.first == stream.newest && parts[successor].rate() < old.rate();
+            let has_exported_once = stream.first == stream.newest;
+            let is_starting = has_exported_once && parts[successor].rate() < old.rate();
             duplicates.insert(if is_starting { successor } else { predecessor });
         }
     }
     duplicates
+}
+
+/// Returns the counter that ended nearest to a worker's `start`, among those that ended before the worker's
+/// `first_export`. Each counter in `ended` is the time of its last sample and its index.
+fn nearest_ended(
+    ended: &BTreeSet<(UnixMillis, usize)>,
+    start: UnixMillis,
+    first_export: UnixMillis,
+) -> Option<(UnixMillis, usize)> {
+    let lowest_index = 0;
+    let before_start = ended.range(..(start, lowest_index)).next_back();
+    let after_start = ended.range((start, lowest_index)..(first_export, lowest_index)).next();
+    let distance = |at: UnixMillis| at.since(start).max(start.since(at));
+    before_start.into_iter().chain(after_start).copied().min_by_key(|(at, _)| distance(*at))
 }
 
 impl Part<'_> {
