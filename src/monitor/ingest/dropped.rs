@@ -68,6 +68,7 @@ impl DroppedSamples {
         self.with_state(|state| {
             for (source, span) in spans {
                 let in_token = client.and_then(|AllowedSources(sources)| sources.get(source));
+                // A source without a dedicated partition shares one entry with all others of its kind.
                 let reserved = in_token.or_else(|| state.reserved_sources.get(source)).cloned();
                 let affected = reserved.map_or(AffectedSources::UnreservedSources, AffectedSources::Source);
                 state.add(affected, span);
@@ -79,6 +80,8 @@ impl DroppedSamples {
         self.with_state(|state| std::mem::take(&mut state.spans))
     }
 
+    /// Records that `sources` may have lost samples with times from `from` to `to`, because a request was
+    /// dropped before it was decoded.
     pub(crate) fn record_undecoded_request(
         &self,
         sources: BTreeSet<SourceId>,

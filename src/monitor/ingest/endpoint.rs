@@ -129,6 +129,7 @@ pub fn routes_with_timeout(monitor: MonitorHandle, patience: Duration) -> (Route
     (build_router(endpoint), counters)
 }
 
+/// Builds the routes for each ingest protocol, for traces and logs (which are dropped), and for relays.
 fn build_router(endpoint: IngestEndpoint) -> Router {
     let mut routes = Router::new();
     for protocol in IngestProtocol::ALL {
@@ -137,7 +138,8 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
                                   extensions: Extensions,
                                   body: Body| {
             let client = identify_client(&headers, &extensions);
-            // Dropping the guard records a loss. That also covers a request that is cancelled.
+            // Dropping the guard records a loss. That also covers a request that is cancelled. The guard is
+            // disarmed if `handle_request` has accepted the body, or has recorded an overload itself.
             let loss_guard =
                 LossGuard::new(|| endpoint.record_refused_request(protocol, &client, extensions.get()));
             let mut answer = endpoint.handle_request(protocol, &headers, &extensions, &client, body).await;
@@ -319,6 +321,7 @@ impl IngestEndpoint {
         let encoding = content_encoding(headers);
         let form = protocol.body_format(content_type(headers));
         let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
+        // The tenant is the set of sources that the request's token permits, if it has one.
         let tenant = extensions.get();
         // Read the body even if its type is unsupported, or the client would see a connection error.
         let read = reading::read(body, Some(&self.body_memory.quota_for(tenant))).await;
@@ -376,19 +379,14 @@ impl IngestEndpoint {
         let Ok(reply) = self.monitor.enqueue_request(batch, tenant, Some(logged)) else {
             return IngestResponse::Overloaded(form);
         };
-        match tokio::time::timeout(self.result_timeout, reply).await {
-            Ok(Ok(ingested)) => IngestResponse::Accepted(
-                form,
-                IngestProgress::Counted(IngestOutcome { over_quota, ..ingested }),
-            ),
+        let progress = match tokio::time::timeout(self.result_timeout, reply).await {
+            Ok(Ok(ingested)) => IngestProgress::Counted(IngestOutcome { over_quota, ..ingested }),
             // The monitor task stopped before it processed the batch.
-            Ok(Err(_)) => IngestResponse::Overloaded(form),
+            Ok(Err(_)) => return IngestResponse::Overloaded(form),
             // The monitor is busy. The batch stays queued, and the response lists only decoding errors.
-            Err(_) => IngestResponse::Accepted(
-                form,
-                IngestProgress::Queued(IngestOutcome { over_quota, ..as_decoded }),
-            ),
-        }
+            Err(_) => IngestProgress::Queued(IngestOutcome { over_quota, ..as_decoded }),
+        };
+        IngestResponse::Accepted(form, progress)
     }
 
     /// Passes a batch's lineage events to the analysis, and its rejections to the monitor's counters.
@@ -441,12 +439,13 @@ impl IngestEndpoint {
             return IngestResponse::Overloaded(form);
         }
         let oldest_sample = now.minus(UNREAD_SAMPLE_AGE);
-        // A direct client's token says which sources to mark. Without one, rules 1 mark all sources. Later
-        // rules mark those that the client has sent before, and none for a relay, which retries.
         let is_direct_tenant = tenant.is_some() && !client.is_relay();
-        if is_direct_tenant || !self.monitor.rules().reports_name_missed_sources() {
+        let has_rules_1 = !self.monitor.rules().reports_name_missed_sources();
+        if is_direct_tenant || has_rules_1 {
+            // Marks the sources of the token, or all sources if there is no token.
             self.monitor.record_missed_samples(tenant, oldest_sample, now);
         } else {
+            // Marks the sources that the client has sent before, or none for a relay, which retries.
             self.monitor.record_unread_request(client, tenant, LossCause::Overloaded, oldest_sample);
         }
         IngestResponse::Overloaded(form)

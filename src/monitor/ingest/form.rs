@@ -118,7 +118,8 @@ impl BodyFormat {
         self.decode_with_context(&context, body, (self == Self::RemoteWrite).then_some("snappy"), usize::MAX)
     }
 
-    /// Decodes a body like [`Self::decode`], using the rules version and metric types in `context`.
+    /// Decodes a body that is at most `most` bytes after decompression, using the rules version and metric
+    /// types in `context`. Individually rejected points are counted in the batch, and are no error.
     pub(crate) fn decode_with_context(
         self,
         context: &DecodeContext,

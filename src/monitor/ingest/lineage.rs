@@ -217,7 +217,7 @@ impl SharedLineageState {
         }
         let (saved, mut analysis, mut arrivals): (IngestStateAtSave, AnalysisState, IncomingEvents) =
             BorshDeserialize::deserialize(&mut state).ok()?;
-        // Only state that was saved under rules 3 or later continues with the history and the seen events.
+        // Only state from rules 3 or later has further bytes, with the history and the seen events.
         let appendix = if state.is_empty() { None } else { Some(borsh::from_slice(state).ok()?) };
         let (history, seen) = appendix.unzip();
         analysis.tracker.restore_history(history);
@@ -265,6 +265,8 @@ impl SharedLineageState {
 
     /// Moves a batch's lineage events to the buffer of pending events, and counts the rejected ones in the
     /// batch. Returns `None` if the buffer is full.
+    ///
+    /// Otherwise returns the counts of accepted and rejected events, and the data sets that lose an event.
     pub(crate) fn accept_events(
         &self,
         batch: &mut Batch,
@@ -277,7 +279,8 @@ impl SharedLineageState {
             return None;
         }
         let mut accepted = ingested.accepted;
-        // Add the newest events first, because a run's on-time end event accounts for its older events.
+        // Add the newest events first. Once a run's end event has arrived on time, its older events do not
+        // count as late.
         batch.events.sort_by_key(|event| Reverse(event.timestamp()));
         for event in std::mem::take(&mut batch.events) {
             // From rules 3 on, the response names the data sets that a late or future event affects.
@@ -325,14 +328,13 @@ impl SharedLineageState {
         let close = window.end_time(monitor.window_length());
         let mut analysis = lock(&self.analysis);
         let mut arrivals = lock(&self.arrivals);
-        let events = arrivals.inbox.take_before(close.minus(PROCESSING_DELAY));
-        let is_behind = analysis.record_lost_events(
-            &mut arrivals.last_unavailable_at,
-            origins.with_locked_origins(|origins| origins.confirmed_period(&lineage_source_id())),
-            close,
-        );
+        // The delay gives events that are out of order time to arrive.
+        let process_until = close.minus(PROCESSING_DELAY);
+        let events = arrivals.inbox.take_before(process_until);
+        let delivered = origins.with_locked_origins(|origins| origins.confirmed_period(&lineage_source_id()));
+        let is_behind = analysis.record_lost_events(&mut arrivals.last_unavailable_at, delivered, close);
         drop(arrivals);
-        let mut measured = analysis.tracker.advance(events, close.minus(PROCESSING_DELAY));
+        let mut measured = analysis.tracker.advance(events, process_until);
         // A replica that has never received lineage reports no gauges.
         if !analysis.tracker.has_events() {
             return false;
@@ -352,19 +354,15 @@ impl SharedLineageState {
         let is_partial = measured.is_partial || is_behind;
         analysis.log_changes(measured.flaws, is_partial);
         if is_partial {
-            // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
-            // the end event of any run.
-            let keeps_races = has_rules_3 && !is_behind;
-            measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
-            for gauge in &measured.gauges {
-                monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
+            // From rules 3 on, a confirmed race still counts, unless a relay is lagging: it may hold the end
+            // event of any run.
+            if has_rules_3 && !is_behind {
+                keep_races_as_lower_bounds(&mut measured.gauges, monitor);
+            } else {
+                measured.gauges.clear();
             }
         }
-        for hazard in std::mem::take(&mut measured.witnesses) {
-            let witness = hazard.to_string().replace("\n  ", "; ");
-            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage analysis found a hazard");
-            self.remember_hazard(hazard, witness.len());
-        }
+        self.log_and_remember_hazards(std::mem::take(&mut measured.witnesses), is_partial);
         measured.gauges.push(Gauge {
             name: "lineage.partial",
             attributes: Vec::new(),
@@ -375,12 +373,24 @@ impl SharedLineageState {
         monitor.ingest(&gauges_to_batch(measured.gauges, start), close);
         is_partial
     }
+
+    /// Logs each hazard on one line, and keeps it for the API. `is_partial` means that events may be missing.
+    fn log_and_remember_hazards(&self, hazards: Vec<Hazard>, is_partial: bool) {
+        for hazard in hazards {
+            let witness = hazard.to_string().replace("\n  ", "; ");
+            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage analysis found a hazard");
+            self.remember_hazard(hazard, witness.len());
+        }
+    }
 }
 
 impl AnalysisState {
     /// Notifies the hazard tracker of periods in which lineage events were lost. Returns whether more events
     /// for the closing window may still be in flight. `delivered` is the period that relays have confirmed,
     /// or `None` if events arrive without a relay.
+    ///
+    /// `last_unavailable_at` is when this replica last could not accept events, and `close` is the window's
+    /// end.
     fn record_lost_events(
         &mut self,
         last_unavailable_at: &mut Option<UnixMillis>,
@@ -388,7 +398,8 @@ impl AnalysisState {
         close: UnixMillis,
     ) -> bool {
         let Some((since, until)) = delivered else {
-            // After a restart, relays have `PROCESSING_DELAY` to send their first heartbeat.
+            // The outage counts as a loss only once relays have had `PROCESSING_DELAY` to announce that they
+            // will deliver its events.
             if let Some(at) = last_unavailable_at.take_if(|at| at.plus(PROCESSING_DELAY) < close) {
                 self.tracker.record_missed_events(at);
             }
@@ -452,6 +463,14 @@ fn is_race(gauge: &Gauge) -> bool {
     gauge.value > 0
         && gauge.name != UNKNOWN_METRIC
         && gauge.attributes.iter().any(|(key, _)| *key == "dataset")
+}
+
+/// Keeps only the gauges that count races, and marks them as lower bounds, because events may be missing.
+fn keep_races_as_lower_bounds(gauges: &mut Vec<Gauge>, monitor: &mut Monitor) {
+    gauges.retain(is_race);
+    for gauge in gauges {
+        monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
+    }
 }
 
 fn gauge_series_key(name: &str, attributes: GaugeAttributes) -> SeriesKey {

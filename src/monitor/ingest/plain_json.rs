@@ -74,7 +74,8 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
     let text = String::from_utf8_lossy(&plain);
     let StrictJsonObject(request) = serde_json::from_str::<StrictJsonObject<SampleBatch>>(&text)
         .map_err(|error| malformed(describe_json_error(&error)))?;
-    let had_invalid_utf8 = matches!(text, Cow::Owned(_));
+    let had_invalid_utf8 = matches!(text, Cow::Owned(_)); // The text is copied only to repair it.
+
     let mut assembler = BatchAssembler::for_text(text.len(), had_invalid_utf8);
     request.add_to_batch(&mut assembler);
     Ok(assembler.finish())

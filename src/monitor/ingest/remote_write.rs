@@ -231,27 +231,23 @@ impl<'a> WriteRequestReader<'_, 'a> {
         if self.context.rules.reads_prometheus_metadata() {
             for_each_message(message, METADATA_FIELD, |metadata, byte| self.read_metadata(metadata, byte))?;
         }
-        let mut series = 0;
-        let mut is_write_request = message.fields.unread().is_empty();
+        let mut series_number = 0;
+        let mut is_write_request = message.fields.unread().is_empty(); // An empty request is valid.
         loop {
-            let byte = message.offset();
-            let Some(field) = message.next()? else {
-                return if is_write_request {
-                    Ok(())
-                } else {
-                    Err(error_at(0, RemoteWriteErrorKind::OtherMessage))
-                };
-            };
+            let offset = message.offset();
+            let Some(field) = message.next()? else { break };
             is_write_request |= matches!(field.number, SERIES_FIELD | METADATA_FIELD);
             if field.number == SERIES_FIELD {
-                series += 1;
-                let read = message.embedded_message(field, byte).and_then(|inner| self.read_series(inner));
-                read.map_err(|error| RemoteWriteError { series: Some(series), ..error })?;
+                series_number += 1;
+                let read = message.embedded_message(field, offset).and_then(|inner| self.read_series(inner));
+                read.map_err(|error| RemoteWriteError { series: Some(series_number), ..error })?;
             }
         }
+        if is_write_request { Ok(()) } else { Err(error_at(0, RemoteWriteErrorKind::OtherMessage)) }
     }
 
-    /// Reads one metadata entry and records the declared metric type (REMOTE-5).
+    /// Reads one metadata entry, and records its metric type if that is counter or gauge (REMOTE-5). `byte`
+    /// is the entry's offset in the body, for errors.
     fn read_metadata(
         &mut self,
         mut metadata: PositionedMessage<'a>,
@@ -299,7 +295,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let DecodeContext { rules, hints, .. } = self.context;
         if !rules.policies_decide_metric_types() {
             // Before rules 3, neither the type label nor the policies count.
-            return self.is_counter_by_metadata(name, has_counter_suffix(name));
+            let without_metadata = has_counter_suffix(name);
+            return self.is_counter_by_metadata(name, without_metadata);
         }
         let by_policies = hints.is_read_as_counter(job, name);
         match type_label {
@@ -313,7 +310,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
                 self.labels.value(QUANTILE_ATTRIBUTE).is_none()
             }
             Some(_) | None => {
-                self.is_counter_by_metadata(name, by_policies.unwrap_or_else(|| has_counter_suffix(name)))
+                let without_metadata = by_policies.unwrap_or_else(|| has_counter_suffix(name));
+                self.is_counter_by_metadata(name, without_metadata)
             }
         }
     }
@@ -370,22 +368,13 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let SeriesLabels { name, job, .. } = self.labels;
         self.begin_series(name, None);
         let type_label = self.labels.value(TYPE_LABEL);
-        let shape = if self.is_counter(job, name, type_label) {
-            // If metadata declares a gauge that policies read as a counter, a fall must not count as a reset.
-            let may_be_gauge = self.context.rules.counters_override_metadata()
-                && type_label != Some("counter")
-                && !self.is_counter_by_metadata(name, true);
-            let temporality = if may_be_gauge { Temporality::Cumulative } else { Temporality::Restarting };
-            MetricShape { kind: MetricKind::RisingSum, temporality: Some(temporality) }
-        } else {
-            MetricShape::GAUGE
-        };
+        let shape = self.number_shape(job, name, type_label);
         for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if self.context.rules.tracks_senders() {
                 // REMOTE-9: only `up` shows whether the sender's scrape succeeded.
                 let role = if name == SCRAPE_METRIC {
-                    let is_one_process = false; // These are hashes of labels, not senders.
+                    let is_one_process = false; // `SenderId` only serves as a hash here.
                     PointRole::Scraped {
                         labels: SenderId::new(&self.labels.attributes, is_one_process),
                         server: SenderId::new(self.labels.server, is_one_process),
@@ -398,6 +387,21 @@ impl<'a> WriteRequestReader<'_, 'a> {
             self.into.add_number(shape, head, Some(PointValue::Double(value)));
             Ok(())
         })
+    }
+
+    /// Returns whether the current series is stored as a gauge or as a counter, and whether a fall of that
+    /// counter is a reset (`Restarting`) or not (`Cumulative`).
+    fn number_shape(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> MetricShape {
+        if !self.is_counter(job, name, type_label) {
+            return MetricShape::GAUGE;
+        }
+        // If metadata declares a gauge that policies read as a counter, a fall must not count as a reset.
+        let is_counter_without_metadata = true;
+        let may_be_gauge = self.context.rules.counters_override_metadata()
+            && type_label != Some("counter")
+            && !self.is_counter_by_metadata(name, is_counter_without_metadata);
+        let temporality = if may_be_gauge { Temporality::Cumulative } else { Temporality::Restarting };
+        MetricShape { kind: MetricKind::RisingSum, temporality: Some(temporality) }
     }
 
     /// Adds the current series as a bucket or the sum of the histogram `name` (REMOTE-8).

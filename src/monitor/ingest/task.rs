@@ -74,8 +74,8 @@ pub fn spawn_resumed(
     (handle, tokio::spawn(task.run()))
 }
 
-/// Starts the task like [`spawn_resumed`], with a log of its requests. It only queues them until
-/// [`MonitorHandle::replay_log`] is called.
+/// Starts the monitor task, which writes its requests to `log`, and returns its handle. The task only queues
+/// requests until [`MonitorHandle::replay_log`] is called.
 #[doc(hidden)]
 #[must_use]
 pub fn spawn_with_log(
@@ -90,6 +90,8 @@ pub fn spawn_with_log(
     handle
 }
 
+/// Creates the monitor task and its handle with the given lineage state and origins, without starting the
+/// task.
 fn create_shared_task(
     monitor: Monitor,
     lineage: SharedLineageState,
@@ -107,7 +109,8 @@ fn create_shared_task(
 
 /// Creates the monitor task and its handle, without starting the task.
 pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, MonitorTask) {
-    // Permits limit the number of batches, so the channel is never full when a batch is sent.
+    // Permits limit the number of batches, and the channel is larger than that limit, so it is never full
+    // when a batch is sent.
     let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSE_REQUESTS);
     let handle = MonitorHandle {
         rules: monitor.rules(),

@@ -51,9 +51,10 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
         }
     }
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
+    // The monitor starts well before the first sample, so that counters count from zero.
     let started_at = times.min().unwrap_or_default().minus(MAX_START_LEAD_TIME);
     let mut monitor = monitor_with_unbounded_window(started_at);
-    // A second monitor treats the non-monotonic sums as counters, to compute `rises`.
+    // A second monitor treats the non-monotonic sums as counters, to compute by how much each has risen.
     let mut sums_monitor = monitor_with_unbounded_window(started_at);
     let mut accepted = 0;
     let mut rejected = RefusalCounts::new();
@@ -84,12 +85,18 @@ fn sums_as_counters(batch: &Batch) -> Batch {
     for point in batch.points().filter(|point| point.sample.kind == MetricKind::Sum) {
         if let SampleValue::Level(value) = point.sample.measure {
             let measure = SampleValue::Growth(Temporality::Cumulative, Amount::new(value, Quantity::ZERO));
-            rising.push_encoded(point.identity, MetricSample { measure, ..point.sample.clone() }, false);
+            let continues_previous_point = false;
+            rising.push_encoded(
+                point.identity,
+                MetricSample { measure, ..point.sample.clone() },
+                continues_previous_point,
+            );
         }
     }
     rising
 }
 
+/// Returns a monitor without limits, whose first window takes the samples of all times.
 fn monitor_with_unbounded_window(started_at: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         // Later rules report each sender's newest export, and not the total of a window.

@@ -176,6 +176,12 @@ impl<'a> BatchAssembler<'a> {
     /// limit can be detected.
     #[inline]
     pub(crate) fn add_attribute(&mut self, key: &'a str, value: &DecodedAttribute<'_>) {
+        // The tags match the canonical encoding of `AttributeValue`.
+        const TEXT_TAG: u8 = 0;
+        const BOOL_TAG: u8 = 1;
+        const INTEGER_TAG: u8 = 2;
+        const JSON_TAG: u8 = 3;
+
         if self.attributes.len() > MAX_ATTRIBUTES {
             return;
         }
@@ -185,21 +191,22 @@ impl<'a> BatchAssembler<'a> {
             DecodedAttribute::Bool(_) | DecodedAttribute::Integer(_) => "",
         };
         self.has_invalid_attribute |= !self.was_valid_utf8(key) || !self.was_valid_utf8(text);
+        // An OpenTelemetry SDK sets such an attribute once it reaches its cardinality limit.
         self.batch.may_have_overflow |= OVERFLOW_ATTRIBUTES.contains(&key);
         let start = self.values.len();
-        // The tags match the canonical encoding of `AttributeValue`.
+
         match value {
             DecodedAttribute::Text(text) => {
-                self.values.push(0);
+                self.values.push(TEXT_TAG);
                 push_text(&mut self.values, text);
             }
-            DecodedAttribute::Bool(truth) => self.values.extend([1, u8::from(*truth)]),
+            DecodedAttribute::Bool(truth) => self.values.extend([BOOL_TAG, u8::from(*truth)]),
             DecodedAttribute::Integer(number) => {
-                self.values.push(2);
+                self.values.push(INTEGER_TAG);
                 self.values.extend_from_slice(&number.to_le_bytes());
             }
             DecodedAttribute::Other(json) => {
-                self.values.push(3);
+                self.values.push(JSON_TAG);
                 push_text(&mut self.values, json);
             }
         }
@@ -333,6 +340,7 @@ impl<'a> BatchAssembler<'a> {
                 }
                 // Deltas of an up-down counter do not give its absolute value.
                 (MetricKind::Sum, Some(Temporality::Delta)) => Err(RefusalReason::ChangeOfLevel),
+                // A sum must state its temporality. The arms after this one handle monotonic counters.
                 (_, None) => Err(RefusalReason::NoTemporality),
                 (_, Some(_)) if value < Quantity::ZERO => Err(RefusalReason::Negative),
                 (_, Some(temporality)) => {
@@ -342,7 +350,8 @@ impl<'a> BatchAssembler<'a> {
         });
     }
 
-    /// Adds an explicit or exponential histogram point.
+    /// Adds an explicit or exponential histogram point, or counts it as refused. Bucket bounds from an
+    /// earlier `set_bounds` call are stored with an accepted point, for diagnostics.
     pub(crate) fn add_histogram(&mut self, shape: MetricShape, head: PointHeader, histogram: Histogram) {
         let measure = || {
             let temporality = shape.temporality.ok_or(RefusalReason::NoTemporality)?;

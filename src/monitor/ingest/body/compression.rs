@@ -98,12 +98,15 @@ fn gunzip(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     if plain.len() > most { Err(too_large_error(most)) } else { Ok(plain) }
 }
 
-/// Decompresses a zlib stream. Uses flate2's low-level API, because its reader does not detect a truncated
-/// stream.
+/// Decompresses a zlib stream to at most `most` bytes. Uses flate2's low-level API, because its reader does
+/// not detect a truncated stream.
 fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
+    const EXPECTED_EXPANSION: usize = 4;
+    const MIN_BUFFER_BYTES: usize = 1024;
     let refused = |why: String| DecodeError::Compression { encoding: "deflate", why };
-    let mut stream = Decompress::new(true);
-    let mut plain = Vec::with_capacity((body.len() * 4).clamp(1024, most));
+    let has_zlib_header = true;
+    let mut stream = Decompress::new(has_zlib_header);
+    let mut plain = Vec::with_capacity((body.len() * EXPECTED_EXPANSION).clamp(MIN_BUFFER_BYTES, most));
     loop {
         let consumed = usize::try_from(stream.total_in()).map_or(body.len(), |read| read.min(body.len()));
         let before = (stream.total_in(), stream.total_out());

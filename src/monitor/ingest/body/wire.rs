@@ -131,6 +131,7 @@ impl<'a> FieldReader<'a> {
 
     /// Reads the next field. Returns `None` at the end of the message.
     // Without inlining, the field is returned through memory, which costs more than parsing it.
+    /// Reads the next field. Returns `None` at the end of the message.
     #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, ProtobufError> {
         if self.0.is_empty() {
@@ -152,6 +153,7 @@ impl<'a> FieldReader<'a> {
                 WireValue::Bytes(bytes)
             }
             5 => WireValue::Fixed32(u32::from_le_bytes(self.read_byte_array()?)),
+            // Groups (3 and 4) are deprecated, and the other wire types are undefined.
             _ => return Err(ProtobufError::BadTag),
         };
         Ok(Some(Field { number, value }))

@@ -129,8 +129,9 @@ impl DecoderPool {
         self.decode_with_hints(encoded, tenant, Arc::default()).await
     }
 
-    /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type
-    /// (REMOTE-7).
+    /// Decodes a body into a batch on a worker thread, and remembers the metric types that it declares for
+    /// the tenant's later requests. `hints` has the types that policies imply for remote-write metrics
+    /// without a declared one (REMOTE-7).
     pub async fn decode_with_hints(
         &self,
         encoded: EncodedBody,
@@ -152,12 +153,12 @@ impl DecoderPool {
     ) -> Result<Batch, DecodeFailure> {
         let context = DecodeContext { rules: self.rules, types: self.types.types_declared_by(tenant), hints };
         let encoded = if encoded.body.len() <= MAX_SMALL_BODY_BYTES {
-            let bytes = self
+            let memory_permit = self
                 .quick_bytes
                 .quota_for(tenant)
                 .try_acquire(encoded.body.len())
                 .ok_or(DecodeFailure::Overloaded)?;
-            let permits = (self.quick.acquire_worker(tenant).await?, bytes);
+            let permits = (self.quick.acquire_worker(tenant).await?, memory_permit);
             match decode_on_blocking_thread(encoded, context.clone(), MAX_SMALL_BODY_BYTES, permits).await? {
                 // The body is large once decompressed, so it moves to the other queue.
                 (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
@@ -185,6 +186,9 @@ impl DecoderPool {
 
 /// Decodes a body on a blocking thread. Releases `permits` when decoding finishes, even if the client has
 /// disconnected.
+///
+/// Returns the body with the result, so that the caller can retry with a limit above `most` bytes. Fails as
+/// overloaded if the thread panics or is cancelled.
 async fn decode_on_blocking_thread<H: Send + 'static>(
     encoded: EncodedBody,
     context: DecodeContext,

@@ -88,7 +88,9 @@ pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) 
     let warnings: Vec<String> = losses.into_iter().chain(earlier_losses).collect();
     match &outcome.invalid {
         Some(error) => {
-            let why = Vec::from_iter([error.to_string()].into_iter().chain(warnings)).join("; ");
+            let mut messages = vec![error.to_string()];
+            messages.extend(warnings);
+            let why = messages.join("; ");
             error_response(Some(BodyFormat::Lineage), http_status_for_error(error), &why)
         }
         None => {

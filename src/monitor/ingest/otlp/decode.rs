@@ -97,7 +97,8 @@ pub fn decode_with_limit(
         OtlpFormat::Json => {
             let text = String::from_utf8_lossy(&plain);
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
-            let had_invalid_utf8 = matches!(text, Cow::Owned(_));
+            let had_invalid_utf8 = matches!(text, Cow::Owned(_)); // The text is copied only to repair it.
+
             let mut assembler = BatchAssembler::for_text(text.len(), had_invalid_utf8);
             request.add_to_batch(&mut assembler);
             finish_batch(assembler, format, || unknown::find_in_json(json::strip_bom(text.as_bytes())))

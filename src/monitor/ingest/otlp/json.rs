@@ -297,6 +297,8 @@ impl DataPoint {
         into.add_number(shape, self.header(), value);
     }
 
+    /// Adds this point as an explicit or exponential histogram, depending on `shape`, or counts it as
+    /// refused.
     fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
@@ -336,6 +338,8 @@ impl DataPoint {
         Buckets::from_exponential_counts(scale.ok_or(BucketsError::Scale)?, zero, negative, positive)
     }
 
+    /// Adds this point as a summary. Counts it as refused if its count, its sum or a quantile is not a
+    /// number.
     fn read_summary<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);

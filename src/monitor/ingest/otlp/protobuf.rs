@@ -98,14 +98,16 @@ fn find_field(mut message: FieldReader<'_>, number: u32) -> Option<Field<'_>> {
 
 /// Reads a `Metric` message: first its name, unit and kind, and then its data points.
 fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
+    const NAME_FIELD: u32 = 1;
+    const UNIT_FIELD: u32 = 3;
     let mut name = "";
     let mut unit = "";
     let mut data = None;
     let mut fields = message;
     while let Some(field) = fields.next()? {
         match field.number {
-            1 => name = field.as_str().or_else(empty_name_if_not_utf8)?,
-            3 => unit = field.as_str().unwrap_or_default(),
+            NAME_FIELD => name = field.as_str().or_else(empty_name_if_not_utf8)?,
+            UNIT_FIELD => unit = field.as_str().unwrap_or_default(),
             GAUGE_FIELD | SUM_FIELD | HISTOGRAM_FIELD | EXPONENTIAL_HISTOGRAM_FIELD | SUMMARY_FIELD => {
                 data = Some(field);
             }
@@ -356,6 +358,7 @@ fn read_attribute<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -
     Ok(())
 }
 
+/// Reads a `KeyValue` message. Returns its key, and its unread `AnyValue` message if it has one.
 fn read_key_value(mut message: FieldReader<'_>) -> Result<(&str, Option<FieldReader<'_>>), ProtobufError> {
     let mut key = "";
     let mut value = None;
@@ -369,6 +372,7 @@ fn read_key_value(mut message: FieldReader<'_>) -> Result<(&str, Option<FieldRea
     Ok((key, value))
 }
 
+/// Reads an `AnyValue` message as an attribute. One without a value becomes JSON `null`.
 fn read_value(value: FieldReader<'_>) -> Result<DecodedAttribute<'_>, ProtobufError> {
     let Some(field) = last_value(value)? else {
         return Ok(DecodedAttribute::Other(nested::JSON_NULL.to_owned()));
@@ -397,6 +401,15 @@ fn last_value(mut value: FieldReader<'_>) -> Result<Option<Field<'_>>, ProtobufE
 /// Encodes a value as canonical JSON. Values nested deeper than `depth` become `null`, because they are not
 /// used to select series.
 fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> {
+    const STRING_FIELD: u32 = 1;
+    const BOOL_FIELD: u32 = 2;
+    const INTEGER_FIELD: u32 = 3;
+    const DOUBLE_FIELD: u32 = 4;
+    const LIST_FIELD: u32 = 5;
+    const MAP_FIELD: u32 = 6;
+    /// The field of a list or map that holds its elements.
+    const ELEMENTS_FIELD: u32 = 1;
+
     let nested_value = |value: Option<FieldReader<'_>>| match (value, depth.checked_sub(1)) {
         (Some(value), Some(depth)) => match last_value(value)? {
             Some(field) => read_nested(field, depth),
@@ -404,33 +417,33 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
         },
         (None, _) | (_, None) => Ok(nested::JSON_NULL.to_owned()),
     };
-    // In `AnyValue`, 5 is a list, 6 is a map and 7 is bytes. A list or map has its elements in field 1.
+
     Ok(match field.number {
-        1 => nested::encode_text(field.as_str()?),
-        2 => (field.as_varint()? != 0).to_string(),
-        3 => field.as_varint()?.cast_signed().to_string(),
-        4 => nested::encode_double(field.as_double()?),
-        5 => {
+        STRING_FIELD => nested::encode_text(field.as_str()?),
+        BOOL_FIELD => (field.as_varint()? != 0).to_string(),
+        INTEGER_FIELD => field.as_varint()?.cast_signed().to_string(),
+        DOUBLE_FIELD => nested::encode_double(field.as_double()?),
+        LIST_FIELD => {
             let mut list = field.as_message()?;
             let mut values = Vec::new();
             while let Some(field) = list.next()? {
-                if field.number == 1 && values.len() < nested::MAX_VALUES {
+                if field.number == ELEMENTS_FIELD && values.len() < nested::MAX_VALUES {
                     values.push(nested_value(Some(field.as_message()?))?);
                 }
             }
             nested::encode_list(&values)
         }
-        6 => {
+        MAP_FIELD => {
             let mut map = field.as_message()?;
             let mut entries = BTreeMap::new();
             while let Some(field) = map.next()? {
-                if field.number == 1 && entries.len() < nested::MAX_VALUES {
+                if field.number == ELEMENTS_FIELD && entries.len() < nested::MAX_VALUES {
                     let (key, value) = read_key_value(field.as_message()?)?;
                     entries.insert(key, nested_value(value)?);
                 }
             }
             nested::encode_map(&entries)
         }
-        _ => nested::encode_bytes(field.as_bytes()?),
+        _ => nested::encode_bytes(field.as_bytes()?), // Only the bytes field remains.
     })
 }

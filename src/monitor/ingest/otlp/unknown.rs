@@ -63,6 +63,9 @@ enum OtlpMessage {
 type FieldDefinition = (&'static str, u32, Option<OtlpMessage>);
 
 impl OtlpMessage {
+    /// Returns the message's known fields. Each is its JSON key, its protobuf field number, and the nested
+    /// message to search, if any. A point's field numbers depend on its metric's kind, so they are given as
+    /// 0, which is no valid number.
     #[expect(clippy::too_many_lines, reason = "one table for each message")]
     const fn fields(self) -> &'static [FieldDefinition] {
         match self {
@@ -219,6 +222,7 @@ impl UnknownFieldSearch {
                     self.walk_protobuf(FieldReader(field.as_bytes().unwrap_or_default()), inner);
                     self.path.pop();
                 }
+                // The field is known, and has no nested message or lies too deep.
                 Some(_) => {}
                 None => self.record(message, |location| {
                     let number = field.number;

@@ -72,17 +72,22 @@ impl TypeHints {
                 hints.add_gauge(stock);
             }
         }
+        // `seen` selects the gauges that show a target's current state.
         for selector in genesis.present_targets().flat_map(|(_, target)| &target.seen) {
             hints.add_gauge(selector);
         }
-        // Every incoming series is looked up here, so keep only the hints that can change its type: those
-        // that contradict the name, and under rules 4 the counters, which override metadata.
-        hints.numbers.retain(|name, readers| {
+        hints.drop_redundant_hints(genesis.rules.counters_override_metadata());
+        hints
+    }
+
+    /// Keeps only the hints that can change a metric's type, because every incoming series is looked up in
+    /// them. Those contradict the type that the name suggests, or name a counter that overrides metadata.
+    fn drop_redundant_hints(&mut self, counters_override_metadata: bool) {
+        self.numbers.retain(|name, readers| {
             let contradicts_name =
                 readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other);
-            contradicts_name || (has_counter_suffix(name) && genesis.rules.counters_override_metadata())
+            contradicts_name || (has_counter_suffix(name) && counters_override_metadata)
         });
-        hints
     }
 
     fn add_gauge(&mut self, selector: &Selector) {
@@ -125,8 +130,9 @@ impl TypeHints {
         readers.filter(move |(_, sources)| sources.iter().any(is_job)).map(|(name, _)| name.as_str())
     }
 
-    /// Returns whether policies read this job's metric as a counter, if they read it in only one way. It may be `None`
-    /// where the name gives the same answer.
+    /// Returns `Some(true)` if policies read this job's metric only as a counter, and `Some(false)` if only
+    /// as a gauge. Returns `None` if they read it both ways or not at all, and may do so if the name gives
+    /// the same answer.
     pub(super) fn is_read_as_counter(&self, job: Option<&str>, name: &str) -> Option<bool> {
         let readers = self.numbers.get(name)?;
         let any = readers.any_source;
@@ -136,6 +142,7 @@ impl TypeHints {
         if as_named == as_other {
             return None; // Policies read it both ways, or not at all.
         }
-        Some(as_named == has_counter_suffix(name))
+        let is_named_like_counter = has_counter_suffix(name);
+        Some(if as_named { is_named_like_counter } else { !is_named_like_counter })
     }
 }

@@ -41,16 +41,23 @@ impl<'a> SeriesLabels<'a> {
         series: PositionedMessage<'a>,
         context: &DecodeContext,
     ) -> Result<PositionedMessage<'a>, RemoteWriteError> {
-        self.attributes.clear();
-        *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
-        // Fast path: the leading labels in the usual short encoding. Each has four bytes of tags and lengths
-        // before its name, and two before its value.
+        const BYTES_BEFORE_NAME: usize = 4;
+        const BYTES_BEFORE_VALUE: usize = 2;
+
+        // Reset everything, but keep the allocation of the attributes.
+        let mut attributes = std::mem::take(&mut self.attributes);
+        attributes.clear();
+        *self = Self { attributes, ..Self::default() };
+
+        // Fast path: the leading labels whose tags and lengths take one byte each.
         let encoded = series.fields.unread();
         let mut short = leading_short_labels(encoded);
         let rest = PositionedMessage { fields: FieldReader(&encoded[short.len()..]), ..series };
         while let Some((name_end, end)) = parse_short_label(short.as_bytes()) {
             // Each slice boundary is next to a tag or length byte, which is ASCII, so no character is split.
-            self.add(&short[4..name_end], &short[name_end + 2..end], context);
+            let name = &short[BYTES_BEFORE_NAME..name_end];
+            let value = &short[name_end + BYTES_BEFORE_VALUE..end];
+            self.add(name, value, context);
             short = &short[end..];
         }
 
@@ -82,7 +89,8 @@ impl<'a> SeriesLabels<'a> {
             _ if value.is_empty() => return,
             NAME_LABEL => self.name = value,
             JOB_LABEL => self.job = Some(value),
-            // REMOTE-6: this is no attribute, so that both servers of a pair write to the same series.
+            // REMOTE-6: this label names one server of a high-availability pair. It is no attribute, so that
+            // both servers write to the same series.
             _ if context.is_ha_label(name) => self.server = value,
             // One attribute beyond the limit is enough to refuse the series later.
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}

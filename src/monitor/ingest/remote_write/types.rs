@@ -45,7 +45,8 @@ impl DeclaredTypes {
         }
     }
 
-    /// Records a metric's declared type, replacing any earlier declaration.
+    /// Records a metric's declared type, replacing any earlier declaration. The name goes into `confirmed` if
+    /// its suffix suggests that type, and into `exceptions` otherwise. A full set takes no new names.
     fn insert(&mut self, name: &str, is_counter: bool) {
         let (names, others) = if is_counter == has_counter_suffix(name) {
             (&mut self.confirmed, &mut self.exceptions)
@@ -82,7 +83,7 @@ impl MetricTypes {
             declared
                 .iter()
                 .filter(|(name, is_counter)| known.would_change(name, *is_counter))
-                .take(2 * MAX_NAMES)
+                .take(2 * MAX_NAMES) // The two sets of names together hold no more.
                 .collect()
         };
         if changes.is_empty() {

@@ -118,7 +118,9 @@ impl MonitorHandle {
         self.enqueue_request(batch, client, None)
     }
 
-    /// Like [`Self::enqueue_batch`], with the request from which the batch was decoded, for the log.
+    /// Queues a batch for the monitor task, and returns the receiver of its outcome. `client` has the sources
+    /// of the request's token, and `logged` is the original request, for the telemetry log. Fails if the task
+    /// has ended, or if the client's quota or the queue is full, which is recorded as a data loss.
     pub(crate) fn enqueue_request(
         &self,
         batch: Batch,

@@ -31,18 +31,19 @@ impl MonitorTask {
         let hints = handle.type_hints.subscribe();
         let types = handle.metric_types.clone();
         async move {
-            let Ok(Some(Start { reported_until })) =
-                start.wait_for(Option::is_some).await.map(|start| *start)
-            else {
+            let signal = start.wait_for(Option::is_some).await.map(|start| *start);
+            let Ok(Some(Start { reported_until })) = signal else {
                 return; // All handles were dropped.
             };
             self.apply_policy_updates();
-            let empty = self.monitor.to_empty(self.monitor.window_length(), started_at);
+            let empty_monitor = self.monitor.to_empty(self.monitor.window_length(), started_at);
             let hints = hints.borrow().clone();
             if let Some(replayed) =
-                log.replay(Replay { empty, started_at, reported_until, types, hints }).await
+                log.replay(Replay { empty_monitor, started_at, reported_until, types, hints }).await
             {
                 self.monitor = replayed.monitor;
+                // These sources have partitions of their own, so their dropped requests are tracked
+                // separately.
                 for source in replayed.tenants {
                     self.dropped.track_separately(source);
                 }

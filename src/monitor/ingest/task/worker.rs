@@ -49,6 +49,7 @@ impl MonitorTask {
         loop {
             let message = tokio::select! {
             message = self.messages.recv() => message,
+            // Regular ticks let the monitor detect that the process was suspended.
             _ = ticks.tick() => {
                 self.monitor.record_process_running((self.clock)());
                 continue;
@@ -176,6 +177,7 @@ impl MonitorTask {
                 Arc::new(self.monitor.catalog().clone());
         }
         let now = (self.clock)();
+        // Forget the rate limits of sources that have gone. The key `None` covers all without own counters.
         self.log_state
             .retain(|source, _| source.as_ref().is_none_or(|source| tally.by_source.contains_key(source)));
         for (source, counts) in &tally.by_source {

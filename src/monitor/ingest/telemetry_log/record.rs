@@ -69,7 +69,7 @@ pub(super) enum Unreadable {
 }
 
 impl Record {
-    /// Writes the record, and returns its size in bytes.
+    /// Writes the length, a checksum, the record and its `body`, and returns their total size in bytes.
     pub(super) fn write(&self, body: &[u8], file: &mut impl Write) -> io::Result<u64> {
         let head = borsh::to_vec(self)?;
         let length = u32::try_from(head.len() + body.len()).map_err(io::Error::other)?;
@@ -79,7 +79,8 @@ impl Record {
         for part in [&length.to_le_bytes()[..], &checksum.sum().to_le_bytes(), &head, body] {
             file.write_all(part)?;
         }
-        Ok(u64::from(length) + 8)
+        let prefix_bytes = 8; // The length and the checksum.
+        Ok(u64::from(length) + prefix_bytes)
     }
 
     /// Removes the first record from `bytes`, and returns it with its body.

@@ -18,12 +18,14 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 /// A new sequence of records starts at the time in milliseconds multiplied by this, which no earlier one has reached.
 const NUMBERS_PER_MILLISECOND: u64 = 10_000;
+/// How much further ahead than any accepted sample the newest record may be.
+const CLOCK_TOLERANCE: Millis = Millis::from_secs(10);
 
 /// The inputs of a replay.
 #[derive(Debug)]
 pub(crate) struct Replay {
     /// A monitor with the policies in force, and no data.
-    pub(crate) empty: Monitor,
+    pub(crate) empty_monitor: Monitor,
     pub(crate) started_at: UnixMillis,
     /// The end of the newest window that the journal has a report for.
     pub(crate) reported_until: Option<UnixMillis>,
@@ -44,16 +46,19 @@ pub(crate) struct Replayed {
 }
 
 impl TelemetryLog {
-    /// Returns the monitor that continues the log, or `None` if the new monitor must start empty.
+    /// Replays the log into a new monitor, and sets the number of the next record. Returns `None` if the log
+    /// is unusable, so that the monitor must start empty.
     pub(crate) async fn replay(&self, replay: Replay) -> Option<Replayed> {
         let files = self.flush().await;
         let expected_next = self.next.load(Relaxed);
         // If the log is unusable, skip to a number that no earlier record has, so that a later replay sees a
         // gap.
-        let new_sequence = (expected_next + 1).max(replay.started_at.as_millis() * NUMBERS_PER_MILLISECOND);
+        let number_from_clock = replay.started_at.as_millis() * NUMBERS_PER_MILLISECOND;
+        let number_after_gap = (expected_next + 1).max(number_from_clock);
         let replayed =
             tokio::task::spawn_blocking(move || replay.run(&files, expected_next)).await.ok().flatten();
-        self.next.store(replayed.as_ref().map_or(new_sequence, |replayed| replayed.next), Relaxed);
+        let next_number = replayed.as_ref().map_or(number_after_gap, |replayed| replayed.next);
+        self.next.store(next_number, Relaxed);
         replayed
     }
 }
@@ -63,7 +68,7 @@ impl Replay {
     /// number after the last record that this process logged, or zero if it has logged none.
     fn run(&self, files: &[PathBuf], expected_next: u64) -> Option<Replayed> {
         // Rules 1 to 3 cannot report the age of an increase, so replayed events would look new.
-        if files.is_empty() || !self.empty.rules().tracks_senders() {
+        if files.is_empty() || !self.empty_monitor.rules().tracks_senders() {
             return None;
         }
         let mut replayed = None;
@@ -82,28 +87,35 @@ impl Replay {
             );
             return None;
         };
-        replayed.monitor.resume(self.empty.window_length(), self.started_at);
+        replayed.monitor.resume(self.empty_monitor.window_length(), self.started_at);
         tracing::info!(target: LOG_TARGET, requests = replayed.requests, "replayed the telemetry log");
         Some(replayed)
     }
 
     /// Returns whether the replayed log is recent, has every record that this process logged, and reaches the
-    /// replica's newest report. An older state would count events twice.
+    /// replica's newest report. An older state would count events twice. `expected_next` is the number after
+    /// the last record that this process logged, or zero if it has logged none.
     fn is_usable(&self, replayed: &Replayed, expected_next: u64) -> bool {
         // Records from too far in the future mean that the clock was set back.
-        let latest = self.empty.latest_accepted_timestamp(self.started_at).plus(Millis::from_secs(10));
-        let is_recent = (self.started_at.minus(SERIES_IDLE_TIMEOUT)..=latest).contains(&replayed.newest_at);
-        // Zero means that this process has logged nothing yet.
+        let latest = self.empty_monitor.latest_accepted_timestamp(self.started_at).plus(CLOCK_TOLERANCE);
+        let earliest = self.started_at.minus(SERIES_IDLE_TIMEOUT);
+        let is_recent = (earliest..=latest).contains(&replayed.newest_at);
+
         let has_own_records = expected_next == 0 || replayed.next == expected_next;
         if !is_recent || !has_own_records {
             return false;
         }
-        let Some(reported_until) = self.reported_until else { return true };
+        let Some(reported_until) = self.reported_until else {
+            return true; // The replica has never sent a report.
+        };
+        // A log without a closed window reaches to the start of its first open one.
         let open_since = replayed.monitor.oldest_open_window().start(replayed.monitor.window_length());
-        reported_until <= replayed.closed_until.unwrap_or(open_since)
+        let log_reaches = replayed.closed_until.unwrap_or(open_since);
+        reported_until <= log_reaches
     }
 
-    /// Applies a file's records to `replayed`, which starts again from an empty monitor after each gap.
+    /// Applies a file's records to `replayed`. Records are numbered consecutively, and after a missing number
+    /// the replay starts again from an empty monitor. Stops with an error at a torn or damaged record.
     fn apply_file(&self, bytes: &[u8], replayed: &mut Option<Replayed>) -> Result<(), Unreadable> {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
@@ -115,7 +127,7 @@ impl Replay {
             replayed.take_if(|replayed| replayed.next != record.number);
             let is_first = replayed.is_none();
             let replayed = replayed.get_or_insert_with(|| Replayed {
-                monitor: self.empty.to_empty(record.window, record.at),
+                monitor: self.empty_monitor.to_empty(record.window, record.at),
                 tenants: BTreeSet::new(),
                 next: 0,
                 newest_at: record.at,
@@ -141,7 +153,7 @@ impl Replay {
     fn ingest(&self, request: LoggedRequest, body: &[u8], at: UnixMillis, replayed: &mut Replayed) {
         let tenant = request.tenant.map(|sources| AllowedSources(Arc::new(BTreeSet::from_iter(sources))));
         let context = DecodeContext {
-            rules: self.empty.rules(),
+            rules: self.empty_monitor.rules(),
             types: self.types.types_declared_by(tenant.as_ref()),
             hints: Arc::clone(&self.hints),
         };

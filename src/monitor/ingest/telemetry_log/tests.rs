@@ -26,7 +26,7 @@ fn time(seconds: u64) -> UnixMillis {
 async fn start(log: &TelemetryLog, now: u64, reported_until: Option<u64>) -> Option<Monitor> {
     let parameters = MonitorParameters::from_cluster_parameters(Rules::Four, &Parameters::for_window(WINDOW));
     let replay = Replay {
-        empty: Monitor::new(parameters, time(now)),
+        empty_monitor: Monitor::new(parameters, time(now)),
         started_at: time(now),
         reported_until: reported_until.map(time),
         types: Default::default(),

@@ -36,6 +36,8 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which records are collected before the next write. A thread that woke for each would slow ingest down.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const BUFFER_BYTES: usize = 256 * 1024;
+/// The unit of sizes in error messages.
+const BYTES_PER_MIB: u64 = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
@@ -83,6 +85,7 @@ impl Writer {
         }
     }
 
+    /// Appends a record, or flushes the log and replies with its files.
     fn execute(&mut self, command: Command) {
         match command {
             Command::Append { record, body, retention } => {
@@ -111,6 +114,7 @@ impl Writer {
         }
     }
 
+    /// Writes a record to the newest file, after starting a new file if that one is too large or too old.
     fn append(&mut self, record: &Record, body: &[u8], retention: Millis) -> io::Result<()> {
         let has_space = self.segments.back().is_some_and(|last| {
             last.bytes < self.max_bytes / FILES_IN_FULL_LOG && record.at.since(last.began) < FILE_PERIOD
@@ -126,8 +130,10 @@ impl Writer {
 
     /// Deletes old files, and starts a new one for the record `first`.
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
-        self.file.take().map(|mut file| file.flush()).transpose()?;
-        // After a step of the clock, older files could sort after the new one.
+        if let Some(mut file) = self.file.take() {
+            file.flush()?;
+        }
+        // Files sort by the number of their first record, which can fall after a step of the clock.
         if self.segments.back().is_some_and(|last| last.first >= first.number) {
             self.delete_all();
         }
@@ -137,7 +143,7 @@ impl Writer {
         if free_bytes(&self.directory)? < self.max_bytes {
             return Err(io::Error::other(format!(
                 "its disk has less than {} MiB free",
-                self.max_bytes >> 20
+                self.max_bytes / BYTES_PER_MIB
             )));
         }
         let segment = Segment { first: first.number, began: first.at, bytes: 0 };
@@ -154,7 +160,7 @@ impl Writer {
             let covered_without_it = now.since(next.began);
             let is_full = self.segments.iter().map(|segment| segment.bytes).sum::<u64>() > self.max_bytes;
             if is_full && covered_without_it < MIN_USEFUL_PERIOD {
-                let limit = self.max_bytes >> 20;
+                let limit = self.max_bytes / BYTES_PER_MIB;
                 return Err(io::Error::other(format!("over {limit} MiB of requests arrive in a minute")));
             }
             // A downtime does not count towards the retention, because it has no records.
@@ -183,6 +189,8 @@ impl Writer {
         drop(fs::remove_dir_all(&self.directory));
     }
 
+    /// Returns the log's files, oldest first. Each is named `<number of its first record>-<time in
+    /// milliseconds>`. Other and unreadable entries are skipped.
     fn list_segments(&self) -> VecDeque<Segment> {
         let to_segment = |entry: io::Result<fs::DirEntry>| {
             let entry = entry.ok()?;
