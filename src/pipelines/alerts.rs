@@ -43,6 +43,7 @@ impl Alerts {
             return None;
         }
         let was_paging = self.is_paging();
+        // An overdue run keeps a page open until the pipeline makes progress, even if the status improves.
         let progress_at_page = self.page_for_owed_run(verdict);
         if verdict.status == Status::Page || progress_at_page.is_some() {
             self.phase = Phase::Paging { owed_at: progress_at_page };

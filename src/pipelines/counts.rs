@@ -12,10 +12,12 @@ const GAP_WINDOW: usize = 20;
 pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     // A backfill of a day before the newest success is no repair: it does not test the days that fail.
     let newest_success = pipeline.runs.automatic_successes().next_back().map(|run| run.due);
-    let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && Some(run.due) >= newest_success);
+    let is_not_backfill = |run: &Run| newest_success.is_none_or(|due| run.due >= due);
+    let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && is_not_backfill(run));
     let manual_successes = manual.filter_map(Run::succeeded_at);
     let resumes = pipeline.pauses.iter().filter_map(|pause| pause.during.end);
     let last_repair = manual_successes.chain(resumes).max().unwrap_or_default();
+
     let since_success = pipeline.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
     let newest_first = Vec::from_iter(since_success);
     let mut attempts = 0;

@@ -63,8 +63,12 @@ impl<'a> Ledger<'a> {
         let losses = self.owed.iter().filter_map(|run| lost_at(run));
         let first_loss = losses.chain(self.first_uncreated_run()).min()?;
         // A manual run for a day before the newest success does not show that the later failures are fixed.
-        let newer_runs =
-            self.pipeline.runs.iter().rev().take_while(|run| Some(run.due) >= self.success_due());
+        let newer_runs = self
+            .pipeline
+            .runs
+            .iter()
+            .rev()
+            .take_while(|run| self.success_due().is_none_or(|due| run.due >= due));
         let manual_successes = newer_runs.filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
         let resumes = self.pipeline.pauses.iter().filter_map(|pause| pause.during.end);
         manual_successes.chain(resumes).filter(|time| (first_loss..=self.now).contains(time)).min()
@@ -74,11 +78,13 @@ impl<'a> Ledger<'a> {
         self.success.map(|run| run.due)
     }
 
-    /// Returns the due time of the first owed run that the engine has not created, even if that time is still to come.
+    /// Returns the first scheduled time, from the newest success or repair on, for which the engine has not
+    /// created a run, even if that time is still to come. Times during a pause are skipped. Returns `None`
+    /// without a schedule, or while the pipeline stays paused.
     pub(crate) fn first_uncreated_run(&self) -> Option<UnixMillis> {
         let next_due = self.pipeline.next_due?;
         let after_repair = self.repair.map(|repair| repair.plus(Millis::new(1)));
-        let mut earliest = self.success_due().max(after_repair).unwrap_or_default();
+        let mut earliest = self.success_due().unwrap_or_default().max(after_repair.unwrap_or_default());
         loop {
             // Round `earliest` up to the schedule, which is `next_due` plus a whole number of periods.
             let periods = earliest.since(next_due).as_millis().div_ceil(self.period.as_millis());
@@ -94,11 +100,12 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Summarizes the owed runs, including one that is due and was never created. Returns `None` if none is
-    /// owed.
+    /// Summarizes the owed runs, which are the automatic ones since the newest success, including one that is
+    /// due and was never created. Returns `None` if none is owed.
     pub(crate) fn debt(&self) -> Option<Debt> {
         let uncreated_due = self.first_uncreated_run().filter(|due| *due <= self.now);
-        // The oldest is the first recorded run or the uncreated one, whichever was due first.
+        // The oldest is the first recorded run or the uncreated one, whichever was due first. `oldest_run`
+        // is `None` if the engine never created it.
         let (oldest_due, oldest_run) = match self.owed.first() {
             Some(run) if uncreated_due.is_none_or(|due| run.due <= due) => {
                 (run.due, (run.state != RunState::Missed).then_some(run))

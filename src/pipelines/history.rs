@@ -48,29 +48,26 @@ impl Pipeline {
     /// Removes the runs that no later verdict depends on, unless a person clears, marks or deletes runs.
     pub fn forget_old_runs(&mut self, now: UnixMillis) {
         let period = Norms::learn(&self.runs, &Settings::default()).period;
+        // A repair is a resume or a manual success that settles earlier failures.
         let repair = Ledger::new(self, period, now).repair;
         let latest_success = self.runs.iter().filter_map(Run::succeeded_at).max();
-        // The allowance needs the recent successes, and the period needs the recent due times. In these
-        // bounds, `None` means that there are too few runs to drop any.
         let oldest_needed_success =
             self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
-        let mut dues = Vec::from_iter(self.runs.automatic().map(|run| run.due));
-        dues.dedup();
-        let keep_automatic_from = oldest_needed_success.min(dues.iter().nth_back(RECENT - 1).copied());
-        // The engine's failure limit also counts manual runs.
-        let recent = RECENT.max(self.failure_limit.map_or(0, |limit| limit.get().into()));
-        let mut ended = self.runs.iter().filter(|run| run.ended_at().is_some());
-        let keep_manual_from = ended.nth_back(recent - 1).map(|run| run.due);
+        let keep_automatic_from =
+            oldest_needed_success.and_then(|success| Some(success.min(self.oldest_due_for_period()?)));
+        let keep_manual_from = self.oldest_due_for_failure_limit();
         let first_due = self.runs.iter().next().map(|run| run.due);
-        // If an owed run that is open succeeds, a later manual success can become the repair.
         let since_success = self.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
         let oldest_open = since_success.filter(|run| run.state == RunState::Open).map(|run| run.due).min();
+
         self.runs.retain(|run| {
-            let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
+            // A bound of `None` means that there are too few runs to drop any.
             let keep_from = if run.is_automatic() { keep_automatic_from } else { keep_manual_from };
-            let is_recent = Some(run.due) >= keep_from;
+            let is_recent = keep_from.is_none_or(|from| run.due >= from);
             let is_repair_or_latest_success =
-                run.succeeded_at().is_some_and(|end| [repair, latest_success].contains(&Some(end)));
+                run.succeeded_at().is_some_and(|end| repair == Some(end) || latest_success == Some(end));
+            // If an open run succeeds, a later manual success can become the repair.
+            let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
             // Without a success or an automatic run, time is counted from the oldest run.
             let is_first_sign_of_life = Some(run.due) == first_due && oldest_needed_success.is_none();
             is_recent
@@ -79,5 +76,20 @@ impl Pipeline {
                 || is_first_sign_of_life
                 || run.state == RunState::Open
         });
+    }
+
+    /// Returns the oldest due time from which the period is learned, or `None` if all are needed.
+    fn oldest_due_for_period(&self) -> Option<UnixMillis> {
+        let mut dues = Vec::from_iter(self.runs.automatic().map(|run| run.due));
+        dues.dedup();
+        dues.iter().nth_back(RECENT - 1).copied()
+    }
+
+    /// Returns the due time of the oldest ended run that is recent or counts towards the engine's failure
+    /// limit, which includes manual runs. Returns `None` if all are needed.
+    fn oldest_due_for_failure_limit(&self) -> Option<UnixMillis> {
+        let needed = RECENT.max(self.failure_limit.map_or(0, |limit| limit.get().into()));
+        let mut ended = self.runs.iter().filter(|run| run.ended_at().is_some());
+        ended.nth_back(needed - 1).map(|run| run.due)
     }
 }

@@ -85,6 +85,8 @@ fn learn_allowance(runs: &Runs) -> Option<Millis> {
     own_times.sort_unstable();
     // The longest is skipped, so that one outlier does not change the allowance.
     let second_longest = own_times[own_times.len() - 2];
+    let from_own_times = second_longest.times(ALLOWANCE_FACTOR).min(DAY);
     // Runs that overlap, or that always take days, need more than their own times allow.
-    Some(second_longest.times(ALLOWANCE_FACTOR).min(DAY).max(shortest_whole_run.times(2)))
+    let minimum = shortest_whole_run.times(2);
+    Some(from_own_times.max(minimum))
 }

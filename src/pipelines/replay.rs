@@ -46,13 +46,15 @@ pub fn replay(
         let mut verdict_changes_at = None;
         // Only a success, a pause or a resume ends a page, so other steps are skipped while one is open.
         // Judging at every failure of a long incident would take quadratic time.
-        if !awaits_recovery || has_succeeded || pause_starts_and_ends.contains(&time) || time == now {
+        let may_end_page = has_succeeded || pause_starts_and_ends.contains(&time);
+        if !awaits_recovery || may_end_page || time == now {
             // Assume that each scheduled run was created on time: the records do not show why one was late.
             let next_scheduled = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
             past.next_due = next_scheduled.copied().or(pipeline.next_due);
             // The records do not show when a load error began, so it counts only at the present.
             past.has_load_error = pipeline.has_load_error && time == now;
-            let verdict = judge(&past, settings, &[], time);
+            let outages = [];
+            let verdict = judge(&past, settings, &outages, time);
             let reason = verdict.problems.first().map(|problem| problem.reason);
             if let Some(notice) = alerts.update(&verdict, time) {
                 sent.push(SentNotice { at: time, notice, reason });
@@ -65,6 +67,7 @@ pub fn replay(
         if time == now {
             return sent;
         }
+        // Step to the next time at which a run, the verdict, a delayed warning or a pause changes.
         let events = [run_changes.peek().map(|(at, _)| *at), verdict_changes_at, alerts.held_back_until()];
         let events = events.into_iter().flatten().chain(pause_starts_and_ends.iter().copied());
         time = events.filter(|at| *at > time).min().map_or(now, |next| next.min(now));

@@ -70,7 +70,8 @@ impl Settings {
     /// The shortest duration that a setting can have.
     pub const MIN_DURATION: Millis = Millis::from_secs(1);
 
-    /// Applies the overrides that match a pipeline, in order, and then its tags.
+    /// Returns a pipeline's settings, from the overrides that match it, in order, and then from its tags.
+    /// Also returns the tags that are invalid.
     #[must_use]
     pub fn for_pipeline(labels: &Labels, overrides: &[Override]) -> (Self, Vec<InvalidTag>) {
         let mut settings = Self::default();

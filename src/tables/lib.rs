@@ -47,6 +47,8 @@ const TIME_COLUMN_NAMES: [&str; 5] = ["timestamp", "time", "date", "datetime", "
 
 /// The maximum number of title rows above the header. This is more than programs write in practice.
 const MAX_TITLE_ROWS: usize = 100;
+/// The length to which an error message shortens a line that is not a header.
+const MAX_QUOTED_LINE_CHARACTERS: usize = 40;
 
 /// The separators to try, most common first (TABLE-H2).
 const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
@@ -94,12 +96,15 @@ impl CsvHeader {
         let names = column_names(record);
         let normalized: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
         let index = |name: &str| normalized.iter().position(|column| column == name);
-        let first = normalized.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
+        let first_time_column =
+            normalized.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
         // If a table has both `date` and `time`, and no other time column precedes them, they form one
         // timestamp.
         let (time, time_of_day) = match (index("date"), index("time")) {
-            (Some(date), Some(time_of_day)) if first == date.min(time_of_day) => (date, Some(time_of_day)),
-            _ => (first, None),
+            (Some(date), Some(time_of_day)) if first_time_column == date.min(time_of_day) => {
+                (date, Some(time_of_day))
+            }
+            _ => (first_time_column, None),
         };
         Some(Self { line: record.line, rows, names, time, time_of_day, is_in_file: true })
     }
@@ -198,11 +203,12 @@ impl<'t> CsvTable<'t> {
         CsvRecords::new(&self.text, self.separator).skip(self.header.rows)
     }
 
-    /// Returns the column's decimal mark, to resolve an ambiguous number whose only separator is `mark`
-    /// (TABLE-N1).
+    /// Returns the decimal mark that the other numbers of `column` show, to resolve an ambiguous number such
+    /// as `1,990`, whose only separator is `mark` (TABLE-N1). Returns `None` if the column does not settle
+    /// it.
     fn decimal_mark(&self, column: usize, mark: char) -> Option<char> {
-        let mut known = self.decimal_marks.borrow_mut();
-        let marks = known.entry(column).or_insert_with(|| {
+        let mut cache = self.decimal_marks.borrow_mut();
+        let marks = cache.entry(column).or_insert_with(|| {
             let mark_in_row =
                 |record: text::CsvRecord| number::parse(record.cells.get(column)?)?.decimal_mark();
             self.records().filter_map(mark_in_row).collect()
@@ -304,7 +310,7 @@ fn fallback_header(
     let error = |line, why| TableError { line, column: None, why };
     let first_line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let separator = separator.unwrap_or_else(|| {
-        // Prefer tabs and semicolons, because a comma may be part of a number.
+        // Searching backwards prefers tabs and semicolons, because a comma may be part of a number.
         let is_in_first_line = |separator: &&u8| first_line.as_bytes().contains(separator);
         SEPARATORS.iter().rev().find(is_in_first_line).copied().unwrap_or(b',')
     });
@@ -312,21 +318,25 @@ fn fallback_header(
         return Err(error(1, "there are no rows".to_owned()));
     };
     if unnamed.is_empty() {
-        let found: String = first_line.chars().take(40).collect();
+        let found: String = first_line.chars().take(MAX_QUOTED_LINE_CHARACTERS).collect();
         let why = format!(
             "no header row found: add `timestamp,value` above the first sample, or rename the columns \
              to match; this line is {found:?}"
         );
         return Err(error(first.line, why));
     }
+    // A first row that starts with a time holds data, so the file has no header.
     let is_in_file = !time::is_time(first.cells.get(0).unwrap_or_default());
     let names = if is_in_file {
         column_names(&first)
     } else {
         unnamed.iter().map(|name| (*name).to_owned()).collect()
     };
-    let rows = usize::from(is_in_file);
-    Ok((separator, CsvHeader { line: first.line, rows, names, time: 0, time_of_day: None, is_in_file }))
+    let header_rows = usize::from(is_in_file);
+    Ok((
+        separator,
+        CsvHeader { line: first.line, rows: header_rows, names, time: 0, time_of_day: None, is_in_file },
+    ))
 }
 
 #[derive(Debug)]

@@ -29,16 +29,18 @@ pub(crate) fn is_missing(text: &str) -> bool {
     ["", "nan", "null", "none", "na", "n/a", "#n/a", "-"].iter().any(|none| text.eq_ignore_ascii_case(none))
 }
 
-/// Parses a number. Returns `None` if the text is not a number.
+/// Parses a number with either decimal mark and optional digit grouping, such as `-1.234,5e3`, into a form
+/// that [`str::parse`] accepts. A number such as `1,990` is returned as ambiguous, with both meanings.
+/// Returns `None` if the text is not a number.
 pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
-    let (sign, unsigned) = match text.strip_prefix(['-', '\u{2212}']) {
+    const UNICODE_MINUS: char = '\u{2212}';
+    let (sign, unsigned) = match text.strip_prefix(['-', UNICODE_MINUS]) {
         Some(unsigned) => ("-", unsigned),
         None => ("", text.strip_prefix('+').unwrap_or(text)),
     };
     let (number, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
-    let exponent_digits = exponent.get(1..).unwrap_or("0");
-    let is_exponent_valid = is_digits(exponent_digits.strip_prefix(['+', '-']).unwrap_or(exponent_digits));
-    if !is_exponent_valid || !number.bytes().any(|byte| byte.is_ascii_digit()) {
+
+    if !is_valid_exponent(exponent) || !number.bytes().any(|byte| byte.is_ascii_digit()) {
         return None;
     }
     let unambiguous = |digits: String, decimal| {
@@ -70,6 +72,12 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
     unambiguous(format!("{digits}.{fraction}"), Some(mark))
 }
 
+/// Returns whether the text is empty, or an `e` or `E` followed by an optional sign and digits.
+fn is_valid_exponent(exponent: &str) -> bool {
+    let Some(signed) = exponent.get(1..) else { return true };
+    is_digits(signed.strip_prefix(['+', '-']).unwrap_or(signed))
+}
+
 fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -78,6 +86,7 @@ fn is_digits(text: &str) -> bool {
 /// three digits, and the middle ones have three or, in Indian notation, two.
 fn strip_grouping(text: &str) -> Option<String> {
     let Some(mark) = text.chars().find(|c| !c.is_ascii_digit()) else { return Some(text.to_owned()) };
+    // The escapes are a typographic apostrophe, and no-break, thin and narrow no-break spaces.
     if !matches!(mark, ',' | '.' | '\'' | '\u{2019}' | ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}') {
         return None;
     }

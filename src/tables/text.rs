@@ -79,6 +79,7 @@ impl<'t> CsvRecords<'t> {
 impl Iterator for CsvRecords<'_> {
     type Item = CsvRecord;
 
+    /// Returns the next row that is not empty, with its line number.
     fn next(&mut self) -> Option<CsvRecord> {
         loop {
             let position = self.reader.position().clone();
@@ -95,7 +96,8 @@ impl Iterator for CsvRecords<'_> {
             let rest = &self.text[offset(position.byte())..];
             let row = rest.trim_start_matches(['\r', '\n']);
             // The reader's position is the end of the previous row, so add the empty lines in between.
-            let skipped = rest[..rest.len() - row.len()].matches('\n').count() as u64;
+            let line_breaks = &rest[..rest.len() - row.len()];
+            let skipped = line_breaks.matches('\n').count() as u64;
             // The parser accepts an unclosed quote, and then reads the rest of the file as one row.
             let is_last = offset(self.reader.position().byte()) == self.text.len();
             let has_unclosed_quote =

@@ -47,9 +47,10 @@ const TIME_OF_DAY_FORMATS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p"
 
 /// Parses a date in or after 1970, with an optional time of day and UTC offset.
 pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
+    const KEY_FOR_ANY_LETTER: char = '0';
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
-    // The first character that is no digit selects the formats. `'0'` is the key for any letter.
-    let mark = if mark.is_alphabetic() { '0' } else { mark };
+    // The first character that is no digit selects the formats.
+    let mark = if mark.is_alphabetic() { KEY_FOR_ANY_LETTER } else { mark };
     let (_, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
     if let Some(moment) = forms.iter().find_map(|form| parse_with_format(form, text)) {
         return Some(ParsedDate::Unambiguous(moment.at));
@@ -120,10 +121,13 @@ pub(crate) fn parse_unix_timestamp(number: &str) -> Option<UnixMillis> {
         // A number such as 20261201 is a date, not a timestamp in 1970.
         8 if parse_with_format("%Y%m%d", whole).is_some() => return None,
         // Seconds, with the first three digits of the fraction as milliseconds.
-        1..=11 => count * 1000 + format!("{fraction:0<3}").get(..3)?.parse::<u64>().ok()?,
-        13 => count,
-        16 => count / 1000,
-        19 => count / 1_000_000,
+        1..=11 => {
+            let fraction_millis: u64 = format!("{fraction:0<3}").get(..3)?.parse().ok()?;
+            count * 1000 + fraction_millis
+        }
+        13 => count,             // Milliseconds.
+        16 => count / 1000,      // Microseconds.
+        19 => count / 1_000_000, // Nanoseconds.
         _ => return None,
     };
     Some(UnixMillis::new(millis))
