@@ -25,6 +25,8 @@
 //!   because they lack the document. But two pledges from one replica with different digests for one subject
 //!   are evidence that anyone can verify.
 
+mod subject;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -35,6 +37,7 @@ use quorate_types::{
     Committee, Digest, Envelope, Evidence, KeyId, PublicKey, ReplicaIndex, SecretKey, Signature,
     SignedStatement, StatementKind, encode_pae, statement_bytes,
 };
+pub use subject::{EndorsementSubject, SubjectKind};
 
 /// The minimum capacity per document kind. It limits both the documents that are collecting endorsements and
 /// each peer's buffered early endorsements. Large clusters use a higher capacity, see
@@ -57,37 +60,6 @@ const MAX_EQUIVOCATIONS_PER_PEER: usize = 16;
 /// The maximum length of the name in an [`EndorsementSubject`], which equals the maximum length of a target's
 /// name.
 pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
-
-/// Identifies the document that is endorsed, by kind, sequence number and name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub struct EndorsementSubject {
-    pub kind: SubjectKind,
-    /// The sequence number. For a plan, including a shadow-mode plan, it is the control cycle. For a head, it
-    /// is the head's number. Larger is newer.
-    pub number: u64,
-    /// The name of the target, shard or policy that the document applies to.
-    pub of: String,
-}
-
-/// The kinds of documents that a quorum certifies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum SubjectKind {
-    Plan,
-    Head,
-    /// The plan that a policy in shadow mode would have produced.
-    Advice,
-}
-
-impl SubjectKind {
-    /// Returns whether the sequence number of this kind of document is a control cycle, so that the document
-    /// can be derived only in that cycle.
-    const fn is_per_cycle(self) -> bool {
-        match self {
-            Self::Plan | Self::Advice => true,
-            Self::Head => false,
-        }
-    }
-}
 
 /// One replica's signature over a document, which is identified by its digest.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

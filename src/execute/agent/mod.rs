@@ -51,14 +51,16 @@
 
 mod decide;
 mod entitlement;
+mod limits;
 mod state;
 
+pub(crate) use decide::check_time_order;
 pub use decide::{
     AgentStep, DecisionInputs, DocumentRefusal, HeadFreshnessTracker, HeadRefusal, IdleReason, TrustConfig,
     admit_head, check_high_water_mark, decide_next_step, find_head_entry, newest_head, verify_head,
 };
-pub(crate) use decide::{check_time_order, is_within_limits};
 pub use entitlement::{EntitlementError, check_entitlement, effective_stale_timeout};
+pub(crate) use limits::is_within_limits;
 pub use state::{
     AcceptedPlan, AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanAttempt, PlanProgress,
     ReadBackResult, ReceiptDetails, StateError,
