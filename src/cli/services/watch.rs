@@ -62,8 +62,8 @@ pub(crate) struct WatchArgs {
     /// Also post the gauges to this replica or relay; --ca and --token-file apply to it
     #[arg(long, value_name = "URL")]
     metrics_to: Option<String>,
-    /// The file of the replica that `quorate up` runs beside this watcher
-    #[arg(long, value_name = "FILE", hide = true)]
+    /// The file of a replica on this machine; the watcher pages its destinations, and it does not page for the same causes
+    #[arg(long, value_name = "FILE")]
     beside: Option<PathBuf>,
     #[command(flatten)]
     listener: ListenerFlags,

@@ -146,9 +146,9 @@ class Committee(Deployment):
         )
         keys = [f'{key} = "{value}"' for key, value in login.items()]
         (cluster.directory / "watch.toml").write_text(
-            f'state_dir = "watch"\nhttp = "{self.watcher_url().removeprefix("http://")}"\n{webhook}'
+            f'state_dir = "watch"\nhttp = "{self.watcher_url().removeprefix("http://")}"\n'
             f'metrics_to = "{cluster.url("relay")}"\nreplica = "{cluster.replicas[0]}"\n\n'
-            + "\n".join(["[[engine]]", 'type = "airflow"', *keys, routes, SHORT_TIMES])
+            + "\n".join(["[[engine]]", 'type = "airflow"', *keys, SHORT_TIMES])
         )
         (cluster.directory / "agent.toml").write_text(
             'root_file = "data/root.json"\nkey_file = "data/agent/agent.key"\nstate_dir = "agent"\n'
@@ -173,7 +173,7 @@ class Committee(Deployment):
             "relay", "relay", f"--listen={cluster.addresses['relay']}", "--queue=queue", *destinations
         )
         cluster.start("agent", "agent", "run", "--config=agent.toml")
-        cluster.start("watch", "watch", "--config=watch.toml")
+        cluster.start("watch", "watch", "--config=watch.toml", "--beside=data/replicas/r0/replica.toml")
         self.wait_for_watcher()
 
     def stop(self) -> None:
