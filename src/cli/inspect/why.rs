@@ -102,10 +102,12 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
 
     let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
     if explained.is_err() {
-        // The name may instead be that of a pipeline or of a group of policies. If so, each related policy is
-        // explained, and the last result replaces the error.
+        // The name may instead be that of a pipeline or of a group of policies.
         for policy in find_related(&arguments.replicas, name).await.unwrap_or_default() {
             explained = explain_policies(&arguments.replicas, &policy, at, output).await;
+            if explained.is_err() {
+                break;
+            }
         }
     }
     // If a pipeline was explained, it is no error that no policy has its name.
