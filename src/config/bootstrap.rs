@@ -216,8 +216,8 @@ pub fn create_cluster_with_agent_keys(
     create_cluster_with_peers(bootstrap, agent_keys, &listening_addresses(&bootstrap.replicas))
 }
 
-/// Creates a cluster like [`create_cluster_with_agent_keys`]. The replicas connect to each other at `peers`,
-/// such as DNS names, instead of at their listen addresses.
+/// Writes the keys, genesis, signed first root and replica files of a new cluster, and returns its layout,
+/// root and genesis. The replicas connect to each other at `peers`, such as DNS names.
 pub fn create_cluster_with_peers(
     bootstrap: &BootstrapConfig,
     agent_keys: AgentKeys,
@@ -229,18 +229,13 @@ pub fn create_cluster_with_peers(
     }
 
     let size = CommitteeSize::new(bootstrap.replicas.len())?;
-    let indices = 0..bootstrap.replicas.len();
-    let replicas: Vec<SecretKey> = indices
-        .clone()
-        .map(|index| load_or_generate_key(&layout.replica_dir(index).join("replica.key")))
-        .collect::<Result<_, _>>()?;
-    let owners: Vec<SecretKey> = indices
-        .clone()
-        .map(|index| load_or_generate_key(&layout.owner_key_path(index)))
-        .collect::<Result<_, _>>()?;
-    let operators: Vec<SecretKey> = indices
-        .map(|index| load_or_generate_key(&layout.operator_key_path(index)))
-        .collect::<Result<_, _>>()?;
+    // There is one owner and one operator for each replica.
+    let load_keys = |path_of: &dyn Fn(usize) -> PathBuf| -> Result<Vec<SecretKey>, _> {
+        (0..bootstrap.replicas.len()).map(|index| load_or_generate_key(&path_of(index))).collect()
+    };
+    let replicas = load_keys(&|index| layout.replica_dir(index).join("replica.key"))?;
+    let owners = load_keys(&|index| layout.owner_key_path(index))?;
+    let operators = load_keys(&|index| layout.operator_key_path(index))?;
 
     let shared_agent_key = match agent_keys {
         AgentKeys::Shared => Some(load_or_generate_key(&layout.shared_agent_key_path())?),
@@ -250,8 +245,7 @@ pub fn create_cluster_with_peers(
     for target in bootstrap.policies.targets_without_agent() {
         let key = match &shared_agent_key {
             Some(key) => key.public(),
-            // This name stands for a pattern. Only an agent with a configuration file can serve patterns, and
-            // one such agent can serve them all, so patterns always share a key.
+            // This ID is a pattern's placeholder. One agent can serve all patterns, so they share a key.
             None if is_stand_in(target) => load_or_generate_key(&layout.shared_agent_key_path())?.public(),
             None => load_or_generate_key(&layout.agent_key_path(target))?.public(),
         };

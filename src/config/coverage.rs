@@ -12,7 +12,7 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
-    policy::{ActionKind, Policy, PolicyMode, Selector, matches_glob},
+    policy::{ActionKind, PolicyMode, Selector, matches_glob},
 };
 use quorate_types::{SourceId, TargetId};
 
@@ -42,7 +42,8 @@ pub struct TemplateCoverage {
 }
 
 impl CoverageReport {
-    /// Computes the coverage of `genesis` and compares it with the previous genesis, if one is given.
+    /// Returns how many targets each policy template covers, with warnings about likely mistakes. Given the
+    /// previous genesis, it also lists the targets that each template gains and loses.
     pub fn from_genesis(genesis: &Genesis, before: Option<&Genesis>) -> Self {
         let mut coverage = Self::default();
         for template in genesis.templates() {
@@ -52,9 +53,8 @@ impl CoverageReport {
                 before.map_or_else(|| covered.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = covered.difference(&covered_before).copied().cloned().collect();
             // Warn if an existing template at least doubles, by too many targets to review one by one.
-            if !covered_before.is_empty()
-                && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(covered_before.len())
-            {
+            let has_doubled = !covered_before.is_empty() && gained.len() >= covered_before.len();
+            if has_doubled && gained.len() >= GROWTH_WARNING_MIN_TARGETS {
                 let count = covered.len();
                 let count_before = covered_before.len();
                 let new = format_truncated_names(&gained);
@@ -63,8 +63,8 @@ impl CoverageReport {
                 ));
             }
             coverage.warnings.extend(template_warnings(template, genesis));
-            let actions =
-                genesis.policies[template.places.clone()].iter().filter_map(|policy| policy.action.as_ref());
+            let instances = &genesis.policies[template.places.clone()];
+            let actions = instances.iter().filter_map(|policy| policy.action.as_ref());
             let in_shadow = actions.filter(|action| {
                 action.controls.mode == PolicyMode::Shadow
                     || genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Shadow)
@@ -205,14 +205,12 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         ));
     }
 
-    // Instances can differ without a placeholder if each depends on its own instance of another template.
-    // `Genesis::policy` finds no policy under a template's name.
-    let depends_on_template =
-        template.policy.policy_dependencies().any(|other| other != name && genesis.policy(other).is_none());
-    if count > 1
-        && !depends_on_template
-        && !template.policy.selectors().into_iter().any(Selector::has_placeholder)
-    {
+    // `Genesis::policy` finds only single policies, so a name that it does not find is a template's.
+    let is_other_template = |other: &str| other != name && genesis.policy(other).is_none();
+    // Instances differ if they use a placeholder, or each depends on its own instance of another template.
+    let instances_differ = template.policy.policy_dependencies().any(is_other_template)
+        || template.policy.selectors().into_iter().any(Selector::has_placeholder);
+    if count > 1 && !instances_differ {
         warnings.push(format!(
             "all {count} instances of policy {name} read the same series; use a placeholder such as \
              {{target.name}} to select a separate series for each target"
@@ -229,13 +227,13 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         let (policy, _) = declared[*index];
         policy
     };
+    // The indexes in `declared` of the policies that change each target.
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
-    // A calendar's bound limits the other policies on its target, and does not compete with them.
-    let only_sets_bound =
-        |policy: &Policy| policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds();
-    for (index, (_, instances)) in
-        declared.iter().enumerate().filter(|(_, (policy, _))| !only_sets_bound(policy))
-    {
+    for (index, (policy, instances)) in declared.iter().enumerate() {
+        // A calendar's bound limits the other policies on its target, and does not compete with them.
+        if policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds() {
+            continue;
+        }
         let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
         // Notifications do not change a target, so they cannot conflict.
         for action in actions.filter(|action| action.change != ActionKind::Notify) {
@@ -248,7 +246,8 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.
         let groups =
             BTreeSet::from_iter(policies.iter().map(|index| policy_at(index).name.split('.').next()));
-        if groups.len() > 1 && policies.iter().any(|index| policy_at(index).for_each.is_some()) {
+        let includes_template = policies.iter().any(|index| policy_at(index).for_each.is_some());
+        if groups.len() > 1 && includes_template {
             targets_by_rivals.entry(policies).or_default().push(target);
         }
     }

@@ -153,12 +153,15 @@ impl Draft {
     #[must_use]
     pub fn new(until: UnixMillis) -> Self {
         // `expires` names the first day on which the root is no longer trusted.
-        let until = until.plus(Millis::from_secs(24 * 3600));
-        let at =
-            i64::try_from(until.as_millis()).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let day = at.map_or(Date::MAX, |at| at.to_zoned_datetime(TimeZone::UTC).date());
+        let one_day = Millis::from_secs(24 * 3600);
+        let next_day_ms = i64::try_from(until.plus(one_day).as_millis()).ok();
+        let next_day = match next_day_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+            Some(time) => time.to_zoned_datetime(TimeZone::UTC).date(),
+            // The time is beyond the range of the calendar.
+            None => Date::MAX,
+        };
         Self {
-            expires: day.to_string(),
+            expires: next_day.to_string(),
             owners_needed: None,
             rules: None,
             protocol: None,
@@ -310,10 +313,11 @@ impl Draft {
         self.add_member(member, |message| Ok(key.sign(message)))
     }
 
-    /// Adds a key like [`Self::add_key`]. `sign` makes the proof of possession.
+    /// Adds an owner, replica or operator key to its party, and creates the party if it is new. The entry
+    /// replaces one with the same role and the same name or key. `sign` makes the proof of possession.
     ///
     /// # Errors
-    /// Returns the errors of [`Self::add_key`], or that of `sign`.
+    /// Returns [`DraftError`] for an invalid name, address or scope, or the error of `sign`.
     pub fn add_member<E: From<DraftError>>(
         &mut self,
         DraftMember { party, role, name, key, api, scope }: DraftMember<'_>,
@@ -426,7 +430,8 @@ impl Draft {
         let mut genesis = file.genesis(completion)?;
         // Keep the relays that other parties added to the earlier policy file, as long as they are valid in
         // the new one: their sources need owners, and names and keys must be unique.
-        for relay in self.parse_genesis().into_iter().flat_map(|earlier| earlier.relays) {
+        let earlier_relays = self.parse_genesis().map(|earlier| earlier.relays).unwrap_or_default();
+        for relay in earlier_relays {
             let sources_have_owners =
                 relay.sources.iter().all(|source| genesis.source_owner(source).is_some());
             let is_new =

@@ -72,23 +72,30 @@ impl DifferenceKind {
 type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 
 impl PolicyDiff {
+    /// Returns the differences from `before` to `after`, in three lists: `policies`, other settings that can
+    /// change at once (`beside`), and those that need a new epoch (`fixed`).
     #[must_use]
     pub fn compute(before: &Genesis, after: &Genesis) -> Self {
         let old = flatten_entries(before);
         let mut new = flatten_entries(after);
         // A target whose row is replaced by a pattern still exists, so it must not appear as removed.
         new.extend(rows_that_become_members(before, after));
-        let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
-        let differing = all.into_iter().filter_map(|entry| {
+
+        let mut policies = Vec::new();
+        let mut beside = Vec::new();
+        let mut fixed = Vec::new();
+        let entries: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
+        for entry in entries {
             let (table, name) = entry;
-            diff_entry(table, name, old.get(entry), new.get(entry))
-        });
-        let (policies, others): (Vec<_>, Vec<_>) =
-            differing.partition(|difference| POLICY_TABLES.contains(&difference.table.as_str()));
-        // Of the differences outside policies, `beside` can take effect now, and `fixed` needs a new epoch.
-        let (beside, fixed): (Vec<_>, Vec<_>) = others.into_iter().partition(|difference| {
-            before.rules.reconfigures_within_an_epoch() && difference.can_change_within_epoch()
-        });
+            let Some(difference) = diff_entry(table, name, old.get(entry), new.get(entry)) else { continue };
+            if POLICY_TABLES.contains(&difference.table.as_str()) {
+                policies.push(difference);
+            } else if before.rules.reconfigures_within_an_epoch() && difference.can_change_within_epoch() {
+                beside.push(difference);
+            } else {
+                fixed.push(difference);
+            }
+        }
         Self { fixed, beside, policies, order: changed_order(before, after) }
     }
 
@@ -140,10 +147,14 @@ fn diff_entry(
         (Some(old), Some(new)) if old == new => return None,
         (Some(_), Some(_)) => DifferenceKind::Changed,
     };
-    let value = |side: Option<&BTreeMap<String, String>>, key| side.and_then(|keys| keys.get(key).cloned());
-    let keys = old.into_iter().chain(new).flat_map(BTreeMap::keys);
-    let keys = keys.map(|key| (key.clone(), (value(old, key), value(new, key))));
-    let keys = keys.filter(|(_, (old, new))| old != new).collect();
+    let mut keys = BTreeMap::new();
+    for key in old.into_iter().chain(new).flat_map(BTreeMap::keys) {
+        let old_value = old.and_then(|values| values.get(key));
+        let new_value = new.and_then(|values| values.get(key));
+        if old_value != new_value {
+            keys.insert(key.clone(), (old_value.cloned(), new_value.cloned()));
+        }
+    }
     Some(PolicyDiffEntry { table: table.to_owned(), name: name.to_owned(), kind, keys })
 }
 
@@ -165,9 +176,10 @@ fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
 fn rows_that_become_members(before: &Genesis, after: &Genesis) -> FlattenedEntries {
     let mut pattern_names = BTreeMap::new();
     let mut rows = Vec::new();
-    for (_, member) in preview_members(&after.without_members(), &before.without_members()).present_targets()
-    {
-        let mut row = member.clone();
+    // This is `after`, plus the listed targets of `before` that its patterns would admit as members.
+    let preview = preview_members(&after.without_members(), &before.without_members());
+    for (_, target) in preview.present_targets() {
+        let mut row = target.clone();
         // Only members have this label. It is removed so that it does not show up as a change.
         if let Some(pattern) = row.labels.remove(PATTERN_LABEL) {
             pattern_names.insert(("target".to_owned(), row.id.to_string()), format!("{pattern:?}"));
@@ -240,30 +252,33 @@ impl fmt::Display for PolicyDiffEntry {
 }
 
 impl fmt::Display for PolicyDiff {
+    /// Writes each difference. A change that several targets share is written once, followed by one line for
+    /// each of them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Targets with the same change form a group: the change, and one line for each target.
-        let mut groups: Vec<(PolicyDiffEntry, Vec<String>)> = Vec::new();
-        let mut group_indices = BTreeMap::new();
+        struct Group<'a> {
+            first: &'a PolicyDiffEntry,
+            common_change: PolicyDiffEntry,
+            target_lines: Vec<String>,
+        }
+        let mut groups: Vec<Group<'_>> = Vec::new();
+        let mut index_by_change = BTreeMap::new();
         for entry in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
-            let (common, line) = entry.split_common_and_specific();
-            let index = *group_indices.entry(common.to_string()).or_insert(groups.len());
-            match groups.get_mut(index) {
-                Some((heading, lines)) => {
-                    // From the second target on, the heading shows a count instead of the first target's
-                    // name.
-                    lines.push(line);
-                    *heading = PolicyDiffEntry { table: format!("{} targets", lines.len()), ..common };
-                }
-                None => groups.push((entry.clone(), vec![line])),
-            }
+            let (common_change, target_line) = entry.split_common_and_specific();
+            let index = *index_by_change.entry(common_change.to_string()).or_insert_with(|| {
+                groups.push(Group { first: entry, common_change, target_lines: Vec::new() });
+                groups.len() - 1
+            });
+            groups[index].target_lines.push(target_line);
         }
 
         let mut lines = Vec::new();
-        for (heading, targets) in groups {
-            lines.push(heading.to_string());
-            // The heading of a single entry already names it.
-            if targets.len() > 1 {
-                lines.extend(targets);
+        for Group { first, common_change, target_lines } in groups {
+            if target_lines.len() == 1 {
+                lines.push(first.to_string());
+            } else {
+                let heading = format!("{} targets", target_lines.len());
+                lines.push(PolicyDiffEntry { table: heading, ..common_change }.to_string());
+                lines.extend(target_lines);
             }
         }
         if let Some(names) = &self.order {

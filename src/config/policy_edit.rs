@@ -82,7 +82,9 @@ pub fn without_defaults(text: &str) -> String {
     };
     let mut lines = Vec::from_iter(text.lines());
     let Some(original) = genesis(&lines) else { return text.to_owned() };
+    // Go backwards, so that a removal does not shift the lines that are still to be tried.
     for index in (0..lines.len()).rev() {
+        // Headers, comments and list items do not start with a letter.
         let is_setting = lines[index].starts_with(|first: char| first.is_ascii_lowercase());
         // Keep `rules`, because its default depends on the release and the cluster that read the file.
         if is_setting && !lines[index].starts_with("rules ") {

@@ -214,7 +214,7 @@ impl PolicyFile {
             },
             ..Genesis::clone(&self.outline)
         };
-        // Parsing may have assumed the newest default of `if_worse`, which older rules do not have.
+        // Parsing gave `if_worse = "keep"` to policies that add capacity. Older rules roll back by default.
         Ok(if rules.keeps_added_capacity() { genesis } else { self.with_earlier_defaults(genesis) })
     }
 

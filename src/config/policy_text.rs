@@ -32,26 +32,27 @@ pub fn policy_text(genesis: &Genesis) -> String {
     let genesis = &*genesis.without_members();
     // Targets with the same ID pattern and the same shared keys become the rows of one table.
     let mut tables: Vec<Vec<&Target>> = Vec::new();
-    let mut indices = BTreeMap::new();
+    let mut table_indexes = BTreeMap::new();
     for (_, target) in genesis.present_targets() {
         let mut shared_keys = PolicyTextWriter::default();
         write_shared_target_keys(&mut shared_keys, target);
-        let index =
-            *indices.entry((TargetRow::new(target).id_pattern, shared_keys.text)).or_insert(tables.len());
-        match tables.get_mut(index) {
-            Some(table) => table.push(target),
-            None => tables.push(vec![target]),
-        }
+        let table_header = (TargetRow::new(target).id_pattern, shared_keys.text);
+        let index = *table_indexes.entry(table_header).or_insert_with(|| {
+            tables.push(Vec::new());
+            tables.len() - 1
+        });
+        tables[index].push(target);
     }
     render_with_targets(genesis, |lines| tables.iter().for_each(|targets| write_target_group(lines, targets)))
 }
 
-/// Returns the same policy file as [`policy_text`], but with a separate table for each target, and always with `[proposals]`.
+/// Returns the policy file of a genesis in the form that diffs compare: each target has its own table, and
+/// `[proposals]` is always present. The members of patterns are omitted.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     let genesis = &*genesis.without_members();
     render_with_targets(genesis, |lines| {
         genesis.present_targets().for_each(|(_, target)| write_target(lines, target));
-        // Otherwise a return to the defaults would look like a removal.
+        // `render_with_targets` omits default settings, so a return to them would look like a removal.
         if genesis.governance.proposals == ProposalSettings::default() {
             write_proposal_settings(lines, &genesis.governance.proposals);
         }
@@ -170,12 +171,15 @@ fn write_calendars(lines: &mut PolicyTextWriter, Governance { calendars, .. }: &
         lines.write_key("name", name);
         lines.write_key("time_zone", &calendar.zone.name);
         let weekly = calendar.weekly.iter().map(|period| {
-            // `period.days` has one bit for each day of the week.
-            let days =
-                (0..).zip(DAY_NAMES).filter(|(bit, _)| period.days >> bit & 1 == 1).map(|(_, day)| day);
+            let mut days = Vec::new();
+            for (bit, day) in DAY_NAMES.iter().enumerate() {
+                if period.days & (1 << bit) != 0 {
+                    days.push(day);
+                }
+            }
             let from = format_minutes(period.from);
             let to = format_minutes(period.to);
-            format!("{{ days = {:?}, from = {from:?}, to = {to:?} }}", Vec::from_iter(days))
+            format!("{{ days = {days:?}, from = {from:?}, to = {to:?} }}")
         });
         let once = calendar.once.iter().map(|(from, to)| {
             format!("{{ from = {:?}, to = {:?} }}", format_local_minute(*from), format_local_minute(*to))
@@ -257,19 +261,23 @@ struct TargetRow {
 }
 
 impl TargetRow {
+    /// Splits a target into an ID pattern and the keys of its row. For example, `airflow/dag/etl` with the
+    /// label `dag = "etl"` becomes the pattern `airflow/dag/{dag}` and the key `dag = "etl"`.
     fn new(target: &Target) -> Self {
         let mut labels = target.labels.clone();
         let mut keys = Vec::new();
         let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();
-        // A label whose value is a segment of the ID becomes a placeholder there, and moves from `labels` to
-        // a key of the row. That is impossible if rows already use a key with the label's name.
-        labels.retain(|key, value| {
-            let part = parts.iter_mut().rfind(|part| *part == value && !ROW_KEYS.contains(&key.as_str()));
-            let Some(part) = part else { return true };
-            *part = format!("{{{key}}}");
-            keys.push(format!("{key} = {}", format_toml_value(value)));
-            false
-        });
+        for (label, value) in target.labels.iter() {
+            // A label with the name of a row's own key, such as `mode`, cannot become a placeholder.
+            if ROW_KEYS.contains(&label.as_str()) {
+                continue;
+            }
+            if let Some(part) = parts.iter_mut().rfind(|part| *part == value) {
+                *part = format!("{{{label}}}");
+                keys.push(format!("{label} = {}", format_toml_value(value)));
+                labels.remove(label);
+            }
+        }
         keys.extend(per_target_keys(&labels, target.mode));
         Self { id_pattern: parts.join("/"), keys }
     }
@@ -469,6 +477,7 @@ fn write_condition(
     }
 }
 
+/// Formats a counter of a `failing` condition as an inline table, with its `only` and `except` label filters.
 fn format_counter(counter: &Indicator, filter: &LabelFilter) -> String {
     let mut keys = vec![format_selector_keys(&counter.selector)];
     for (key, labels) in [("only", &filter.only), ("except", &filter.except)] {
@@ -594,6 +603,8 @@ fn write_action(
     }
 }
 
+/// Returns the TOML keys for a change. A number target uses `add` and `set`, and a pool `add_slots` and
+/// `set_slots`.
 fn change_text(change: ActionKind, kind: Option<&TargetKind>) -> String {
     let of_slots = if matches!(kind, Some(TargetKind::Number { .. })) { "" } else { "_slots" };
     match change {
@@ -614,22 +625,31 @@ fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind:
     let PolicyControls { up, down, judged, if_worse, .. } = *controls;
     // Equal dead bands are written as one `dead_band`, and unequal ones for each direction. Zero means none.
     let is_one_band = up.dead_band == down.dead_band;
-    let band = |slots: u32, is_written: bool| (slots > 0 && is_written).then_some(slots);
     lines.write_key("mode", controls.mode);
     lines.write_key("max_step", controls.max_step);
-    lines.write_key("dead_band", band(up.dead_band, is_one_band));
+    if is_one_band && up.dead_band > 0 {
+        lines.write_key("dead_band", up.dead_band);
+    }
     lines.write_key("plans_per_hour", controls.plans_per_hour);
     lines.write_key("changing_at_once", controls.changing_milli.map(format_thousandths));
     for (name, opposite, direction) in [("up", "down", up), ("down", "up", down)] {
-        lines.write_key(name, (direction.way != DirectionState::Open).then_some(false));
+        if direction.way != DirectionState::Open {
+            lines.write_key(name, false);
+        }
         lines.write_key(&format!("{name}_per_hour"), direction.slots_per_hour);
-        lines.write_key(&format!("{name}_dead_band"), band(direction.dead_band, !is_one_band));
+        if !is_one_band && direction.dead_band > 0 {
+            lines.write_key(&format!("{name}_dead_band"), direction.dead_band);
+        }
         if direction.after_reversal > Millis::ZERO {
             lines.write_key(&format!("{name}_after_{opposite}"), format_duration(direction.after_reversal));
         }
     }
-    lines.write_key("judged", (judged != SuccessCriterion::BySymptom).then_some(false));
-    lines.write_key("if_worse", (if_worse != IfWorse::Rollback).then_some(if_worse));
+    if judged != SuccessCriterion::BySymptom {
+        lines.write_key("judged", false);
+    }
+    if if_worse != IfWorse::Rollback {
+        lines.write_key("if_worse", if_worse);
+    }
     if let Some(Fallback { change, after }) = controls.fallback {
         lines.write_line(format_args!(
             "fallback = {{ {}, after = \"{}\" }}",

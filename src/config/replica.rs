@@ -429,7 +429,7 @@ fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), Conf
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
         return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));
     }
-    page_after(file, source)?;
+    check_page_after(file, source)?;
     pager_text(file, source).check()?;
     match &file.peers {
         Some(peers) => {
@@ -447,7 +447,7 @@ impl OnCallSettings {
         let (text, file) = read_file(path, &name)?;
         let source = ConfigText { file: &name, text: &text };
         Ok(Self {
-            page_after: page_after(&file, source)?,
+            page_after: check_page_after(&file, source)?,
             webhook_shadow_plans: file.webhook_shadow_plans.unwrap_or_default(),
             delivery: pager_text(&file, source).read(path.parent().unwrap_or(Path::new("")))?,
             links: file.page_links,
@@ -455,12 +455,13 @@ impl OnCallSettings {
     }
 }
 
-fn page_after(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
+fn check_page_after(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
     let Some(text) = &file.page_after else { return Ok(DEFAULT_PAGE_AFTER) };
     OnCallSettings::parse_page_after(text.get_ref())
         .map_err(|error| source.error(text.span(), format!("page_after: {error}")))
 }
 
+/// Collects the replica file's paging settings, for validation and loading.
 fn pager_text<'a>(file: &'a ReplicaFileText, source: ConfigText<'a>) -> PagerText<'a> {
     PagerText {
         source,

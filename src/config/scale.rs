@@ -136,8 +136,8 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
 }
 
-/// Divides the timing parameters by `speed`. The bounds between them, such as a grace period of at most one
-/// window, keep the result valid for [`Parameters::check`].
+/// Returns the timing parameters divided by `speed`. Timeouts that depend on real machines and networks have
+/// a floor. The result is also clamped to the relations that [`Parameters::check`] requires.
 fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     // A minimum never makes a duration longer than its unscaled value.
     let with_floor =
@@ -146,15 +146,16 @@ fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     let grace = with_floor(parameters.grace, MIN_GRACE_PERIOD).min(window);
     let settle = with_floor(parameters.settle, MIN_SETTLE_TIME);
     let head_slot = speed.scale_duration(parameters.head_slot).max(window);
+    let min_valid_deadline = grace.plus(settle).plus(window.times(2));
+    let min_valid_stale_after = head_slot.times(3);
     Parameters {
         window,
         grace,
         settle,
-        deadline: with_floor(parameters.deadline, MIN_REPORT_DEADLINE)
-            .max(grace.plus(settle).plus(window.times(2))),
+        deadline: with_floor(parameters.deadline, MIN_REPORT_DEADLINE).max(min_valid_deadline),
         activation_limit: with_floor(parameters.activation_limit, MIN_ACTIVATION_LIMIT).max(window),
         head_slot,
-        stale_after: with_floor(parameters.stale_after, MIN_STALE_AFTER).max(head_slot.times(3)),
+        stale_after: with_floor(parameters.stale_after, MIN_STALE_AFTER).max(min_valid_stale_after),
         longest_hold: speed.scale_duration(parameters.longest_hold).max(window),
         series_limit: parameters.series_limit,
         checkpoint_interval: parameters.checkpoint_interval,

@@ -91,50 +91,60 @@ impl Signer {
     pub fn open(file: &Path) -> Result<Self, SignerError> {
         let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
         // Only a regular file is inspected. A pipe can be read only once, so its text stays empty here, and
-        // the last branch reads it as a secret key.
+        // it is read as a secret key below.
         let metadata = fs::metadata(file).ok().filter(fs::Metadata::is_file);
-        let read = |_| text_file::read_from(File::open(file).ok()?.take(MAX_FILE_BYTES)).ok();
-        let text = metadata.as_ref().and_then(read).unwrap_or_default();
+        let is_regular_file = metadata.is_some();
+        let read_text = || text_file::read_from(File::open(file).ok()?.take(MAX_FILE_BYTES)).ok();
+        let text = if is_regular_file { read_text().unwrap_or_default() } else { String::new() };
         let first_line = lines_without_comments(&text).next().unwrap_or_default();
-        let (public, method) = if text.contains("PRIVATE KEY-----") {
-            return Err(failed(
-                "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead"
-                    .to_owned(),
-            ));
-        } else if first_line.ends_with(" PUBLIC KEY-----") {
-            return Err(failed(
-                "this is a public key, which cannot sign; where one is enough, end its name in .pub"
-                    .to_owned(),
-            ));
-        } else if ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|kind| first_line.starts_with(kind)) {
-            // This is an OpenSSH public key, whose secret half is in `ssh-agent`.
-            (read_public_key(file)?, Method::SshAgent)
-        } else if first_line.contains('=') || first_line.starts_with('[') {
-            // The text looks like TOML, so this is a signer file.
+
+        if text.contains("PRIVATE KEY-----") {
+            let why =
+                "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead";
+            return Err(failed(why.to_owned()));
+        }
+        if first_line.ends_with(" PUBLIC KEY-----") {
+            let why = "this is a public key, which cannot sign; where one is enough, end its name in .pub";
+            return Err(failed(why.to_owned()));
+        }
+
+        let is_openssh_public_key =
+            ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|start| first_line.starts_with(start));
+        if is_openssh_public_key {
+            // The secret half of the key is in `ssh-agent`.
+            return Ok(Self {
+                file: file.to_owned(),
+                public: read_public_key(file)?,
+                method: Method::SshAgent,
+            });
+        }
+
+        // A signer file is TOML with a public key and the command that signs for it.
+        let is_signer_file = first_line.contains('=') || first_line.starts_with('[');
+        if is_signer_file {
             if metadata.is_some_and(|metadata| metadata.mode() & WORLD_WRITABLE != 0) {
-                return Err(failed(
-                    "any user can change this signer's command; run `chmod o-w` on the file".to_owned(),
-                ));
+                let why = "any user can change this signer's command; run `chmod o-w` on the file";
+                return Err(failed(why.to_owned()));
             }
             let source = ConfigText { file: "signer file", text: &text };
             let SignerFile { public_key, command } =
                 source.parse().map_err(|error| failed(error.to_string()))?;
-            (parse_public_key(&public_key).map_err(failed)?, Method::Command(command))
-        } else if file.extension().is_some_and(|extension| extension == "pub") && metadata.is_some() {
-            return Err(failed(
-                "this is a public key, which cannot sign; name the file without .pub".to_owned(),
-            ));
-        } else {
-            return match read_secret_key(file) {
-                // A public key in hexadecimal looks like a secret key. If the user only followed the advice
-                // to run `chmod`, it would be used as one.
-                Err(error @ KeyFileError::Secret(SecretFileError::Exposed(_))) => {
-                    Err(failed(format!("{error}; but if this is a public key, end its name in .pub instead")))
-                }
-                key => Ok(key?.into()),
-            };
-        };
-        Ok(Self { file: file.to_owned(), public, method })
+            let public = parse_public_key(&public_key).map_err(failed)?;
+            return Ok(Self { file: file.to_owned(), public, method: Method::Command(command) });
+        }
+
+        if is_regular_file && file.extension().is_some_and(|extension| extension == "pub") {
+            let why = "this is a public key, which cannot sign; name the file without .pub";
+            return Err(failed(why.to_owned()));
+        }
+        match read_secret_key(file) {
+            // A public key in hexadecimal looks like a secret key. If the user only followed the advice to
+            // run `chmod`, it would be used as one.
+            Err(error @ KeyFileError::Secret(SecretFileError::Exposed(_))) => {
+                Err(failed(format!("{error}; but if this is a public key, end its name in .pub instead")))
+            }
+            key => Ok(key?.into()),
+        }
     }
 
     #[must_use]

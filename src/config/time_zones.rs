@@ -95,11 +95,11 @@ fn local_offsets(name: &str, start: UnixMillis, until: UnixMillis) -> Option<Zon
         .map(|transition| (transition.timestamp(), transition.offset()))
         .take_while(|(at, _)| *at < timestamp(until));
     let mut offsets = Vec::new();
-    for (at, offset) in std::iter::once((first, zone.to_offset(first))).chain(later) {
-        offsets.push((
-            UnixMillis::new(at.as_millisecond().try_into().ok()?),
-            (offset.seconds() / 60).try_into().ok()?,
-        ));
+    let initial = (first, zone.to_offset(first));
+    for (at, offset) in std::iter::once(initial).chain(later) {
+        let valid_from = UnixMillis::new(at.as_millisecond().try_into().ok()?);
+        let offset_minutes = (offset.seconds() / 60).try_into().ok()?;
+        offsets.push((valid_from, offset_minutes));
     }
     // A transition may leave the offset unchanged, for example if it only renames the zone.
     offsets.dedup_by_key(|(_, offset)| *offset);
@@ -189,16 +189,19 @@ pub fn time_zone_ends(governance: &Governance) -> BTreeMap<&str, UnixMillis> {
 pub fn next_periods(calendar: &Calendar, now: UnixMillis, count: usize) -> Vec<String> {
     let format_local = |time: UnixMillis| {
         let Some(offset) = calendar.zone.offset_at(time) else { return "the end of its offsets".to_owned() };
-        let shifted = UnixMillis::new(time.as_millis().saturating_add_signed(i64::from(offset) * 60_000));
+        let offset_ms = i64::from(offset) * 60_000; // The offset is in minutes.
+        let shifted = UnixMillis::new(time.as_millis().saturating_add_signed(offset_ms));
         format!("{} {}", timestamp(shifted).strftime("%a %Y-%m-%d %H:%M"), format_offset(offset))
     };
+    let format_start = |start| if start == now { "now".to_owned() } else { format_local(start) };
+    // These are `now` and each later start or end of a period. Those inside the calendar are the starts.
     let changes = std::iter::successors(Some(now), |time| calendar.next_change(*time, HORIZON));
     let starts = changes.filter(|time| calendar.contains(*time) == Some(true)).take(count);
     let describe = |start| {
         let end = calendar
             .next_change(start, HORIZON)
             .map_or_else(|| "more than a year later".to_owned(), format_local);
-        format!("{} to {end}", if start == now { "now".to_owned() } else { format_local(start) })
+        format!("{} to {end}", format_start(start))
     };
     starts.map(describe).collect()
 }

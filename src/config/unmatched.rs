@@ -28,7 +28,8 @@ pub struct UnmatchedName {
     pub is_near: bool,
 }
 
-/// Returns the exceptions of patterns and templates, and the freezes of calendars, that match no object.
+/// Returns the exceptions of patterns and templates, and the freezes of calendars, that match no object (a
+/// target, or something that the engine lists). `known` is what the caller has besides the listed targets.
 #[must_use]
 pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<UnmatchedName> {
     let mut objects = BTreeSet::from_iter(genesis.present_targets().map(|(_, target)| &target.id));
@@ -36,8 +37,9 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
         objects.extend(listed);
     }
     let may_be_member = |entry: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(entry));
-    // The genesis has every target that an entry could match, unless the members of patterns are unknown.
-    let are_all_targets_known = |entry: &str| !matches!(known, KnownObjects::None) || !may_be_member(entry);
+    let are_members_known = !matches!(known, KnownObjects::None);
+    // Whether `objects` has every target that the entry could match.
+    let are_all_targets_known = |entry: &str| are_members_known || !may_be_member(entry);
     let mut found = Vec::new();
     let mut report_if_unmatched = |location: String, entry: &str, noun: &str, are_all_known: bool| {
         if objects.iter().any(|id| matches_glob(entry, id)) {
@@ -112,21 +114,27 @@ fn other_spelling<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&
     objects.iter().copied().find(|id| matches_wildcards(&entry, &simplify(id.as_str())))
 }
 
-/// Returns an object of the same kind with a similar last segment, or one with the same last segment.
+/// Returns the object that `entry` is probably a typo of: one with the same prefix and a similar last
+/// segment, or else one with the same last segment under any prefix.
 fn typo<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&'a TargetId> {
-    let split = |name: &'a str| name.rsplit_once('/').unwrap_or(("", name));
-    let (prefix, name) = entry.rsplit_once('/').unwrap_or(("", entry));
-    let siblings = objects.iter().map(|id| split(id.as_str())).filter(|(own, _)| *own == prefix);
-    // Any two very short names are within the distance of a typo.
-    let near = closest_name(name, siblings.map(|(_, name)| name).filter(|other| other.len() > 3));
-    let is_meant = |id: &&'a TargetId| {
+    // Any two shorter names are within the distance of a typo.
+    const MIN_NAME_BYTES: usize = 4;
+    fn split(id: &str) -> (&str, &str) {
+        id.rsplit_once('/').unwrap_or(("", id))
+    }
+    let (prefix, name) = split(entry);
+    let mut sibling_names = Vec::new();
+    for id in objects {
         let (its_prefix, its_name) = split(id.as_str());
-        match near {
-            Some(near) => its_prefix == prefix && its_name == near,
-            None => its_name == name,
+        if its_prefix == prefix && its_name.len() >= MIN_NAME_BYTES {
+            sibling_names.push(its_name);
         }
-    };
-    objects.iter().copied().find(is_meant)
+    }
+    let mut ids = objects.iter().copied();
+    match closest_name(name, sibling_names.into_iter()) {
+        Some(similar_name) => ids.find(|id| split(id.as_str()) == (prefix, similar_name)),
+        None => ids.find(|id| id.as_str().rsplit('/').next() == Some(name)),
+    }
 }
 
 /// Reduces a name to lower-case letters, digits, `/` and `*`, without the digest that a changed name ends in.

@@ -40,7 +40,8 @@ impl ClosingEntry {
         self.replica != closing.vote.voter.to_string() && self.decode_and_verify(epoch).is_ok()
     }
 
-    /// Decodes the statement and verifies it against the committee of `before`, the epoch that it closes.
+    /// Returns the decoded closing statement, in which a replica signs the last checkpoint that it has of the
+    /// epoch of `before`. Fails unless it verifies against that epoch's committee.
     fn decode_and_verify(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
         let Self { replica, height: _, proof } = self;
         let epoch = before.committee().epoch();
@@ -50,8 +51,8 @@ impl ClosingEntry {
         let committee = before.committee();
         // Without a committed block, the checkpoint names the epoch's first block. If the epoch started
         // through consensus, only replicas can compute that block, so only the signature is verified here.
-        let is_checkpoint_unverifiable =
-            !has_block(&closing.vote.checkpoint) && committee.origin().is_none() && epoch > Epoch::new(1);
+        let started_through_consensus = committee.origin().is_none() && epoch > Epoch::new(1);
+        let is_checkpoint_unverifiable = started_through_consensus && !has_block(&closing.vote.checkpoint);
         let is_valid = if is_checkpoint_unverifiable {
             closing.vote.clone().verify(committee).is_ok()
         } else {
@@ -124,8 +125,10 @@ pub(super) fn replicas_still_open(
     names.filter(|name| closed.iter().all(|entry| entry.replica != *name)).collect()
 }
 
-/// Returns the state from which the next epoch starts after a loss of quorum. Returns `None` if no replica
-/// has closed the previous epoch, which then ends normally through consensus.
+/// Returns the state from which the next epoch starts after a loss of quorum: the latest checkpoint in
+/// `closed`. A replica *closes* an epoch by signing its last checkpoint and voting no more.
+///
+/// Returns `None` if no replica has closed the epoch of `before`, which then ends normally through consensus.
 pub(super) fn find_recovery_point(
     closed: &[ClosingEntry],
     before: &VerifiedRoot,

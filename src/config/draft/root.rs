@@ -189,15 +189,16 @@ impl Draft {
 
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
 fn assign_indexes(before: &[RootReplica], mut unassigned: Vec<RootReplica>) -> Vec<RootReplica> {
-    let mut take_if_remaining = |old: &RootReplica| {
-        let slot = unassigned.iter().position(|replica| replica.ed25519 == old.ed25519)?;
-        Some(unassigned.remove(slot))
-    };
-    let mut slots: Vec<Option<RootReplica>> = before.iter().map(&mut take_if_remaining).collect();
-    let mut new = unassigned.into_iter();
-    for free in slots.iter_mut().filter(|slot| slot.is_none()) {
-        *free = new.next();
+    // There is one slot for each old index. It is empty if that replica has left.
+    let mut slots: Vec<Option<RootReplica>> = Vec::new();
+    for old in before {
+        let position = unassigned.iter().position(|replica| replica.ed25519 == old.ed25519);
+        slots.push(position.map(|position| unassigned.remove(position)));
     }
-    // A slot that no new replica filled is dropped, so later replicas move up.
-    slots.into_iter().flatten().chain(new).collect()
+    let mut newcomers = unassigned.into_iter();
+    for vacated in slots.iter_mut().filter(|slot| slot.is_none()) {
+        *vacated = newcomers.next();
+    }
+    // Slots that are still empty are dropped, so later replicas move up. Leftover newcomers go last.
+    slots.into_iter().flatten().chain(newcomers).collect()
 }

@@ -6,7 +6,7 @@ use toml::Spanned;
 use super::{
     advice::adds_capacity,
     controls,
-    fields::parse_true_flag,
+    fields::{exactly_one, parse_true_flag},
     target::{FileTarget, check_cooldown},
     text::ThenText,
     trust,
@@ -100,23 +100,7 @@ pub(super) fn check_then_clause(
     }
 
     let approvals = trust::check_approvals(&then, source)?;
-    let expiry =
-        then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
-    // A plan must not expire while it may still be waiting for approvals or to be logged.
-    if !(parameters.activation_limit.plus(approvals.within)..=MAX_PLAN_LIFETIME).contains(&expiry) {
-        let error_span = then.expiry.as_ref().map_or(error_span, Spanned::span);
-        let limit = format_duration(parameters.activation_limit);
-        let after = match approvals.within {
-            Millis::ZERO => String::new(),
-            within => format!(
-                " plus the time limit for approvals ({}), because agents refuse expired plans,",
-                format_duration(within)
-            ),
-        };
-        let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
-        return Err(source.error(error_span, message));
-    }
-
+    let expiry = check_expiry(&then, approvals.within, parameters, error_span.clone(), source)?;
     let cooldown = match &then.cooldown {
         Some(cooldown) => check_cooldown(cooldown, source)?,
         None => targets.cooldown(policy, &target),
@@ -151,6 +135,35 @@ pub(super) fn check_then_clause(
 /// plan that has not been applied by then is out of date.
 const DEFAULT_EXPIRY: Millis = Millis::from_secs(15 * 60);
 
+/// Returns how long a plan stays valid. It must not expire while it may still be waiting for approvals or to
+/// be logged. An error is reported at `default_span` if `then` has no `expiry`.
+fn check_expiry(
+    then: &ThenText,
+    approval_timeout: Millis,
+    parameters: &Parameters,
+    default_span: Range<usize>,
+    source: ConfigText<'_>,
+) -> Result<Millis, ConfigError> {
+    let (expiry, span) = match &then.expiry {
+        Some(written) => (written.get_ref().0, written.span()),
+        None => (DEFAULT_EXPIRY.plus(approval_timeout), default_span),
+    };
+    let min_expiry = parameters.activation_limit.plus(approval_timeout);
+    if (min_expiry..=MAX_PLAN_LIFETIME).contains(&expiry) {
+        return Ok(expiry);
+    }
+    let limit = format_duration(parameters.activation_limit);
+    let approvals = match approval_timeout {
+        Millis::ZERO => String::new(),
+        within => format!(
+            " plus the time limit for approvals ({}), because agents refuse expired plans,",
+            format_duration(within)
+        ),
+    };
+    let message = format!("expiry must be at least activation_limit ({limit}){approvals} and at most 24h");
+    Err(source.error(span, message))
+}
+
 /// Looks up a target by ID in the sorted list of targets.
 fn find_target(
     id: &Spanned<super::text::TargetName>,
@@ -173,9 +186,9 @@ fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetK
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
     } else {
-        change.most_permissive_target_kind(
-            then.fallback.as_ref().and_then(|text| text.get_ref().choose).map(ActionKind::Choose),
-        )
+        // A choice target must also allow the value that the fallback chooses.
+        let fallback_choice = then.fallback.as_ref().and_then(|text| text.get_ref().choose);
+        change.most_permissive_target_kind(fallback_choice.map(ActionKind::Choose))
     };
     (TargetId::new(ForEach::OWN_TARGET).expect("a valid name"), kind)
 }
@@ -207,8 +220,7 @@ fn check_change(
         then.choose.as_ref().map(|choice| (ActionKind::Choose(*choice.get_ref()), choice.span())),
         parse_true_flag(then.notify.as_ref(), ActionKind::Notify, source)?,
     ];
-    let mut stated = changes.into_iter().flatten();
-    let (Some((change, span)), None) = (stated.next(), stated.next()) else {
+    let Some((change, span)) = exactly_one(changes) else {
         let message = "an action needs exactly one of `add_slots`, `set_slots`, `scale = true` (for a pool), `add`, \
              `set` (for a number), `min`, `max` (for either, during a calendar), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
              tasks), `choose` (for a choice) or `notify = true` (for a notification target)";

@@ -9,7 +9,7 @@ use quorate_documents::{
     genesis::Genesis,
     policy::{
         ActionKind, Condition, DetectorSpec, DirectionState, IfWorse, Indicator, Policy, PolicyAction,
-        PolicyMode, Statistic, TargetKind, ThresholdSide,
+        PolicyMode, Selector, Statistic, TargetKind, ThresholdSide,
     },
 };
 use quorate_types::{Millis, TargetId};
@@ -41,17 +41,17 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     if !removes_slots {
         return None;
     }
-    // If both policies are goals, only the one whose name sorts first reports the pair. This also keeps a
-    // goal from being its own rival.
-    let is_rival = |other: &Policy| {
+    // Two goals would each report the other, so only the one whose name sorts first does. This also keeps a
+    // goal from reporting itself.
+    let reports_pair_with = |other: &Policy| {
         let are_both_goals = is_goal && matches!(other.condition, Condition::Goal(_));
-        !are_both_goals || other.name > policy.name
+        if are_both_goals { policy.name < other.name } else { true }
     };
     let sizes_the_pool = |other: &&Policy| {
         let scales = other.action.as_ref().is_some_and(|action| {
             action.change == ActionKind::Scale && action.controls.mode == PolicyMode::Act
         });
-        scales && is_rival(other) && may_share_a_target(policy, other)
+        scales && reports_pair_with(other) && may_share_a_target(policy, other)
     };
     let name = &policy.name;
     let other = &all.iter().find(sizes_the_pool)?.name;
@@ -78,35 +78,42 @@ pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
     let completions = &goal.completions.as_ref()?.selector;
     let backlog = &goal.backlog.selector;
     let running = &goal.running.as_ref()?.selector;
-    // The counter may select the same jobs in another way, for example by the DAG that uses the pool. `state`
-    // and `status` do not count, because they select an outcome.
-    let has_own_source = completions.source.is_some() && completions.source != backlog.source;
-    let has_own_label = completions.attributes.keys().any(|label| {
-        !backlog.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
-    });
-    let has_own_filter = has_own_source || has_own_label;
-    let is_missing_from_completions = |label: &&String| {
-        let value = backlog.attributes.get(*label);
-        // Labels that differ between the two gauges select a state, and not a pool.
-        if value != running.attributes.get(*label) {
-            return false;
-        }
-        match completions.attributes.get(*label) {
-            Some(own) => Some(own) != value,
-            None => !has_own_filter,
-        }
-    };
-    let lacks_source = backlog.source.is_some() && completions.source.is_none() && !has_own_filter;
-    let label = match backlog.attributes.keys().find(is_missing_from_completions) {
-        Some(label) => label.as_str(),
-        None if lacks_source => "source",
-        None => return None,
-    };
+    let label = filter_missing_from_completions(backlog, running, completions)?;
     Some(format!(
         "policy {} selects its gauges by a `{label}` that `completions` lacks; if that counts other pools, jobs wait too \
          long without a page; select only this pool's jobs, or leave out `completions` and what needs it",
         policy.name
     ))
+}
+
+/// Returns the label (or `source`) by which a goal's two gauges select their pool, if its `completions`
+/// counter does not select the same pool.
+fn filter_missing_from_completions<'a>(
+    backlog: &'a Selector,
+    running: &Selector,
+    completions: &Selector,
+) -> Option<&'a str> {
+    // The counter may select the pool's jobs in another way, for example by the DAG that uses the pool.
+    let has_own_source = completions.source.is_some() && completions.source != backlog.source;
+    let has_own_label = completions.attributes.keys().any(|label| {
+        let selects_outcome = matches!(label.as_str(), "state" | "status");
+        !selects_outcome && !backlog.attributes.contains_key(label)
+    });
+    let has_own_filter = has_own_source || has_own_label;
+
+    for (label, value) in &backlog.attributes {
+        // A label that differs between the two gauges selects a job state, and not a pool.
+        let selects_pool = running.attributes.get(label) == Some(value);
+        let counter_matches = match completions.attributes.get(label) {
+            Some(counter_value) => counter_value == value,
+            None => has_own_filter,
+        };
+        if selects_pool && !counter_matches {
+            return Some(label);
+        }
+    }
+    let lacks_source = backlog.source.is_some() && completions.source.is_none();
+    (lacks_source && !has_own_filter).then_some("source")
 }
 
 /// Warns about a policy that selects series by a label that remote write drops.
@@ -161,14 +168,10 @@ fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genes
         let covers = each.target_matcher();
         genesis.pattern(&each.target).is_some() && !genesis.signed_targets().iter().any(|row| covers(&row.id))
     });
-    // A pause cap is a limit too. Notifications and calendar bounds are meant to reach every target.
-    let changes_all = policy.acts_on_each_target()
-        && !has_pattern_limit
-        && !policy.has_pause_cap(genesis.rules)
-        && action.change != ActionKind::Notify
-        && policy.calendar_bound().is_none()
-        && action.controls.changing_milli.is_none();
-    if !changes_all {
+    let has_limit =
+        has_pattern_limit || policy.has_pause_cap(genesis.rules) || action.controls.changing_milli.is_some();
+    let is_meant_for_all_targets = action.change == ActionKind::Notify || policy.calendar_bound().is_some();
+    if !policy.acts_on_each_target() || has_limit || is_meant_for_all_targets {
         return None;
     }
     Some(format!(
@@ -206,22 +209,35 @@ pub(super) fn false_reading_note(policy: &Policy) -> Option<String> {
         return None;
     }
     // A period (`over`) smooths out the artifact, and a calendar reads no metrics.
-    let reads_single_window = policy.over.is_none() && policy.calendar_condition().is_none();
-    let risk = if let Condition::Threshold { side: ThresholdSide::Below, hold: Millis::ZERO, .. } =
-        policy.condition
-        && policy.indicator.statistic == Statistic::Increase
-    {
-        "a rolling deploy makes its counter read too low; add `for` or `over`"
-    } else if let Condition::Absence { .. } = policy.condition {
-        "a sender flushes early, which shortens its usual interval; give `absent` a duration"
-    } else if let Condition::Detection { detection, hold: Millis::ZERO } = &policy.condition
-        && matches!(**detection, DetectorSpec::Limit { .. })
-    {
-        "`reaches` mistakes one jump, such as a change of unit, for a trend; add `for`"
-    } else {
+    if policy.over.is_some() || policy.calendar_condition().is_some() {
         return None;
+    }
+    // `hold` is the condition's `for`. If it is zero, one window is enough to trigger the policy.
+    let risk = match &policy.condition {
+        Condition::Threshold { side: ThresholdSide::Below, hold: Millis::ZERO, .. }
+            if policy.indicator.statistic == Statistic::Increase =>
+        {
+            "a rolling deploy makes its counter read too low; add `for` or `over`"
+        }
+        Condition::Absence { .. } => {
+            "a sender flushes early, which shortens its usual interval; give `absent` a duration"
+        }
+        Condition::Detection { detection, hold: Millis::ZERO }
+            if matches!(**detection, DetectorSpec::Limit { .. }) =>
+        {
+            "`reaches` mistakes one jump, such as a change of unit, for a trend; add `for`"
+        }
+        Condition::Threshold { .. }
+        | Condition::Detection { .. }
+        | Condition::Inactivity { .. }
+        | Condition::Expression { .. }
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
+        | Condition::Failing(_) => return None,
     };
-    reads_single_window.then(|| format!("policy {} can act wrongly when {risk}", policy.name))
+    Some(format!("policy {} can act wrongly when {risk}", policy.name))
 }
 
 /// Warns that a witness also guards a fallback. Otherwise one source could cause a plan by falling silent.
@@ -235,15 +251,15 @@ fn fallback_note(name: &str, action: &PolicyAction) -> Option<String> {
 
 /// Returns a note if the policy never acts: its direction of change is disabled, or it is in shadow mode.
 fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
-    let up = action.controls.up.way;
-    let down = action.controls.down.way;
-    let is_direction_disabled = match (action.change, up, down) {
-        (ActionKind::AddSlots(slots), DirectionState::Paused, _) if slots > 0 => true,
-        (ActionKind::AddSlots(slots), _, DirectionState::Paused) if slots < 0 => true,
-        (_, DirectionState::Paused, DirectionState::Paused) => true,
-        (_, DirectionState::Open | DirectionState::Paused, DirectionState::Open | DirectionState::Paused) => {
-            false
-        }
+    let is_up_disabled = action.controls.up.way == DirectionState::Paused;
+    let is_down_disabled = action.controls.down.way == DirectionState::Paused;
+    let is_direction_disabled = if matches!(action.change, ActionKind::AddSlots(1..)) {
+        is_up_disabled
+    } else if matches!(action.change, ActionKind::AddSlots(..0)) {
+        is_down_disabled
+    } else {
+        // Any other change may go either way.
+        is_up_disabled && is_down_disabled
     };
     match (is_direction_disabled, action.controls.mode) {
         (true, PolicyMode::Act | PolicyMode::Shadow) => Some(format!(

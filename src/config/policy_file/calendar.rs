@@ -113,8 +113,9 @@ pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl 
             let written = format_minutes(end);
             let meant = format_minutes(end + 1);
             warnings.push(format!(
-"calendar {name} has a period that ends at {written}, which leaves out that minute; to include it, write {meant}"
-));
+                "calendar {name} has a period that ends at {written}, which leaves out that minute; to include \
+                 it, write {meant}"
+            ));
         }
         let zone = &calendar.zone.name;
         if let Some(why) = zone_surprise(zone) {
@@ -153,12 +154,13 @@ fn parse<T>(
         .ok_or_else(|| source.error(text.span(), format!("this value is invalid; {expected}")))
 }
 
+/// Parses a weekly period. Its days are a mask with one bit for each weekday, and default to every day.
 fn check_weekly(
     WeeklyText { days, from, to }: &WeeklyText,
     source: ConfigText<'_>,
 ) -> Result<WeeklyPeriod, ConfigError> {
-    // Each day of the week has one bit. A period without `days` applies every day.
-    let mut bits = if days.is_some() { 0 } else { 0b111_1111 };
+    const EVERY_DAY: u8 = 0b111_1111;
+    let mut bits = if days.is_some() { 0 } else { EVERY_DAY };
     for text in days.iter().flatten() {
         bits |= parse(
             text,
@@ -177,10 +179,11 @@ fn parse_days(text: &str) -> Option<u8> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first = index(first)?;
     let last = index(last)?;
-    let later_days = (last + 7 - first) % 7;
-    let mut bits = 0;
-    for day in first..=first + later_days {
-        bits |= 1 << (day % 7);
+    let mut day = first;
+    let mut bits = 1 << day;
+    while day != last {
+        day = (day + 1) % DAY_NAMES.len();
+        bits |= 1 << day;
     }
     Some(bits)
 }
@@ -217,9 +220,14 @@ enum PeriodEdge {
     End,
 }
 
-/// Parses a local time into minutes since 1970. A date without a time means the whole day.
+/// Parses a local time into minutes since 1970, or returns `None` if it is invalid. A date without a time
+/// means the whole day: 00:00 at the start of a period, and 24:00 at its end.
 fn parse_local_minute(text: &str, edge: PeriodEdge) -> Option<u64> {
-    let (date, time) = text.split_once([' ', 'T']).map_or((text, None), |(date, time)| (date, Some(time)));
+    let (date, time) = match text.split_once([' ', 'T']) {
+        Some((date, time)) => (date, Some(time)),
+        None => (text, None),
+    };
+    // The result is a local time, so no offset is applied.
     let midnight = Offset::UTC.to_timestamp(DateTime::from(date.parse::<Date>().ok()?)).ok()?;
     let minutes = match time {
         // An unquoted TOML time has seconds, which are accepted if they are zero.

@@ -68,9 +68,9 @@ impl<'a> CandidateValidator<'a> {
         }
         // The error is not shown, so it needs no file name or text.
         let Ok(kind) = table.check_target_kind(ConfigText { file: "", text: "" }) else {
-            // Without a size, the candidate cannot be the cause. The table is, and that is an error in the
-            // file.
-            return slots.map(|_| INVALID_SIZE_REASON);
+            // The candidate contributes only its size. If it has none, the table itself is invalid, which is
+            // an error in the file and no reason to skip the candidate.
+            return if slots.is_some() { Some(INVALID_SIZE_REASON) } else { None };
         };
 
         if self.outline.templates().is_empty() {
@@ -89,10 +89,12 @@ impl<'a> CandidateValidator<'a> {
             agent: self.agent,
             seen: Vec::new(),
         };
-        // If a target with an unchanged name lacks a label, the table should have supplied it. That is an
-        // error in the file, and no reason to skip the candidate.
-        let misfit = self.outline.check_fits_templates(&target).err()?;
-        let is_table_at_fault = misfit.lacks_label && !is_renamed;
-        if is_table_at_fault { None } else { Some(INCOMPATIBLE_TEMPLATE_REASON) }
+        match self.outline.check_fits_templates(&target) {
+            Ok(()) => None,
+            // The table should have supplied the label, unless the resource's name had to be changed to form
+            // an ID. That too is an error in the file.
+            Err(misfit) if misfit.lacks_label && !is_renamed => None,
+            Err(_) => Some(INCOMPATIBLE_TEMPLATE_REASON),
+        }
     }
 }

@@ -19,7 +19,7 @@ use quorate_documents::{
     policy::{Condition, Indicator, ThresholdSide},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
-use quorate_types::Millis;
+use quorate_types::{Millis, Quantity};
 
 impl PolicyText {
     /// Validates the policy's input and condition: a calendar, an expression over named inputs, or a
@@ -38,12 +38,9 @@ impl PolicyText {
                 || self.combine.is_some()
                 || !self.inputs.is_empty();
             let has_timing = when.hold.is_some() || when.over.is_some() || when.sensitivity.is_some();
-            if has_series
-                || has_timing
-                || when.expr.is_some()
-                || when.has_non_detector_condition()
-                || when.has_detector()
-            {
+            let has_other_condition =
+                when.expr.is_some() || when.has_non_detector_condition() || when.has_detector();
+            if has_series || has_timing || has_other_condition {
                 let message = format!(
                     "a calendar as a condition takes no series and no other keys; to limit when this policy acts, move `{}` to `then`",
                     schedule.keyword()
@@ -132,38 +129,50 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
 
     let silence_key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
-    let (side, enter) = match (text.above, text.below, silence, text.capacity) {
-        (Some(enter), None, None, None) => (ThresholdSide::Above, enter.0),
-        (None, Some(enter), None, None) => (ThresholdSide::Below, enter.0),
-        (None, None, None, Some(capacity)) if text.until.is_none() && text.hold.is_none() => {
-            return scaling::check_capacity_model(capacity.into_inner(), source);
+    match (&text.above, &text.below, silence, text.capacity.take()) {
+        (Some(above), None, None, None) => {
+            check_threshold(ThresholdSide::Above, above.0, &text, table_span, source)
+        }
+        (None, Some(below), None, None) => {
+            check_threshold(ThresholdSide::Below, below.0, &text, table_span, source)
         }
         (None, None, None, Some(capacity)) => {
-            let message = "a capacity model is evaluated in every window; remove `until` and `for`";
-            return Err(source.error(capacity.span(), message));
+            if text.until.is_some() || text.hold.is_some() {
+                let message = "a capacity model is evaluated in every window; remove `until` and `for`";
+                return Err(source.error(capacity.span(), message));
+            }
+            scaling::check_capacity_model(capacity.into_inner(), source)
         }
-        (None, None, Some(absent), None) => {
+        (None, None, Some(limit), None) => {
             check_no_timing_keys(silence_key, text.until.as_ref(), text.hold.as_ref(), source)?;
             if text.over.is_some() {
                 let message = format!(
                     "`{silence_key}` takes no `over`; for a fixed duration, write `{silence_key} = \"5m\"`"
                 );
-                return Err(source.error(absent.span(), message));
+                return Err(source.error(limit.span(), message));
             }
-            let after_milli_intervals = check_silence_limit(silence_key, absent, source)?;
-            return Ok(match text.inactive {
+            let after_milli_intervals = check_silence_limit(silence_key, limit, source)?;
+            Ok(match text.inactive {
                 Some(_) => Condition::Inactivity { after_milli_intervals },
                 None => Condition::Absence { after_milli_intervals },
-            });
+            })
         }
         (_, _, _, _) => {
             let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `failing`, `goal`, `capacity`, \
                  `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
-            return Err(source.error(table_span, message));
+            Err(source.error(table_span, message))
         }
-    };
+    }
+}
 
-    // Only a threshold gets here. Its symptom starts at `enter` and ends at `leave`.
+/// Validates a threshold condition. Its symptom starts at the value `enter`, and ends at that of `until`.
+fn check_threshold(
+    side: ThresholdSide,
+    enter: Quantity,
+    text: &WhenText,
+    table_span: Range<usize>,
+    source: ConfigText<'_>,
+) -> Result<Condition, ConfigError> {
     let Some(until) = &text.until else {
         let message = "`until` is missing: set it to the value at which the symptom ends";
         return Err(source.error(table_span, message));
@@ -178,7 +187,9 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
             "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
         return Err(source.error(until.span(), message));
     }
-    if [enter, leave].iter().any(|bound| DecimalValue::from_quantity_exact(*bound, "").is_none()) {
+    let no_unit = "";
+    let fits_in_plan = |value| DecimalValue::from_quantity_exact(value, no_unit).is_some();
+    if !fits_in_plan(enter) || !fits_in_plan(leave) {
         return Err(
             source.error(table_span, "a threshold has more than 18 digits, the most that a plan can store")
         );
@@ -214,9 +225,11 @@ fn check_silence_limit(
     limit: &Spanned<SilenceLimit>,
     source: ConfigText<'_>,
 ) -> Result<u32, ConfigError> {
+    const ONE_INTERVAL: u32 = 1000;
     // A fixed duration is stored as the policy's period, which then counts as exactly one interval.
-    let SilenceLimit::Intervals(intervals) = limit.get_ref() else { return Ok(1000) };
-    to_thousandths(intervals).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
+    let SilenceLimit::Intervals(intervals) = limit.get_ref() else { return Ok(ONE_INTERVAL) };
+    let allowed = ONE_INTERVAL..=1000 * ONE_INTERVAL;
+    to_thousandths(intervals).filter(|milli| allowed.contains(milli)).ok_or_else(|| {
         let message = format!(
             "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
                  most three decimal places"

@@ -118,6 +118,7 @@ fn check_step(
     Ok(())
 }
 
+/// Returns the dead band, which is the smallest change that is worth a plan, or 0 if none is set.
 fn check_dead_band(
     given: Option<&Spanned<u32>>,
     max_step: u32,
@@ -148,6 +149,7 @@ fn check_plans_per_hour(
     Ok(Some(*given.get_ref()))
 }
 
+/// Returns how long a policy must wait before it reverses the direction of the last change, by default 0.
 fn check_delay(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
     let Some(given) = given else { return Ok(Millis::ZERO) };
     let delay = given.get_ref().0;

@@ -72,29 +72,57 @@ struct Entry<'a> {
     siblings: Rc<Siblings>,
 }
 
-/// Chooses the agent key for a new target or pattern. `written` is its key in the file, and `bound` has the
-/// keys that each existing target accepts now. Returns `None` if the siblings leave no clear choice.
+/// Chooses the agent key for a new target or pattern, from the keys that its `siblings` (the existing targets
+/// that it joins) accept now. `bound` has those keys by target, and `written` is the key in the file.
+/// Returns `None` if there is no clear choice.
 fn current_key(
     written: Option<PublicKey>,
     siblings: &[&Sibling],
     bound: &BTreeMap<TargetId, Vec<PublicKey>>,
 ) -> Option<PublicKey> {
-    let key_lists = Vec::from_iter(siblings.iter().filter_map(|sibling| bound.get(&sibling.id)));
-    // The file's key stands if there is nothing to compare it with, or if a sibling still accepts it.
-    if key_lists.is_empty() || written.is_some_and(|key| key_lists.iter().any(|keys| keys.contains(&key))) {
+    let keys_per_sibling = Vec::from_iter(siblings.iter().filter_map(|sibling| bound.get(&sibling.id)));
+    // With nothing to compare it with, the file's key is used.
+    let Some(candidates) = keys_per_sibling.first() else { return written };
+    let is_written_key_accepted =
+        written.is_some_and(|key| keys_per_sibling.iter().any(|keys| keys.contains(&key)));
+    if is_written_key_accepted {
         return written;
     }
-    let common = Vec::from_iter(
-        key_lists[0].iter().copied().filter(|key| key_lists.iter().all(|keys| keys.contains(key))),
-    );
-    if let [only] = common[..] {
+    let is_accepted_by_all = |key: &PublicKey| keys_per_sibling.iter().all(|keys| keys.contains(key));
+    let common_keys = Vec::from_iter(candidates.iter().copied().filter(is_accepted_by_all));
+    if let [only] = common_keys[..] {
         return Some(only);
     }
-    // Among several keys, one may be a standby agent's, so only the siblings' first key is a safe choice.
-    common.into_iter().find(|key| *key == siblings[0].agent)
+    // Among several keys, one may be a standby agent's, so only the key in the genesis is a safe choice.
+    let genesis_key = siblings[0].agent;
+    common_keys.contains(&genesis_key).then_some(genesis_key)
 }
 
 impl Entry<'_> {
+    /// Fills in the owner and agent key that the file omits. An existing entry keeps those that it has in the
+    /// cluster. A new one gets those that its siblings (the existing targets that it joins) have in common.
+    fn inherit_owner_and_agent(self) {
+        let Self { owner, agent, known: existing, siblings, .. } = self;
+        let donors = match existing {
+            Some(existing) => {
+                // A table has one `agent`, but a row that was added after a key rotation started with the
+                // newer key. So a key that the entry merely shares with its table does not replace its own.
+                let is_table_key = siblings.distinct.iter().any(|sibling| Some(sibling.agent) == *agent);
+                if is_table_key {
+                    *agent = None;
+                }
+                vec![existing]
+            }
+            None => siblings.distinct.clone(),
+        };
+        if owner.is_none() {
+            *owner = common_value(&donors, |donor| donor.owner.clone());
+        }
+        if agent.is_none() {
+            *agent = common_value(&donors, |donor| donor.agent);
+        }
+    }
+
     /// Returns whether the entry is new, or the file gives it a key other than its first.
     fn needs_bound_keys(&self) -> bool {
         self.known.as_ref().is_none_or(|known| self.agent.is_some_and(|key| key != known.agent))
@@ -125,16 +153,8 @@ impl PolicyFile {
     /// or `known`.
     pub fn genesis_with_defaults_from(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
         let mut file = self.clone();
-        for Entry { owner, agent, known: existing, siblings, .. } in file.entries(known) {
-            // A table has one `agent`, but a row that was added after a key rotation started with the newer
-            // key. So an existing target ignores a key that it merely shares with its table, and keeps its
-            // own.
-            agent.take_if(|key| {
-                existing.is_some() && siblings.distinct.iter().any(|sibling| sibling.agent == *key)
-            });
-            let donors = existing.map_or_else(|| siblings.distinct.clone(), |existing| vec![existing]);
-            *owner = owner.take().or_else(|| common_value(&donors, |sibling| sibling.owner.clone()));
-            *agent = agent.or_else(|| common_value(&donors, |sibling| sibling.agent));
+        for entry in file.entries(known) {
+            entry.inherit_owner_and_agent();
         }
 
         let mut genesis =
@@ -151,11 +171,14 @@ impl PolicyFile {
         // If the file lists sources, an omitted one is removed, unless a relay carries it and so needs its
         // owner.
         let relayed_sources = BTreeSet::from_iter(genesis.relays.iter().flat_map(|relay| &relay.sources));
-        let kept = known
-            .sources
-            .iter()
-            .filter(|source| !self.mentions.sources || relayed_sources.contains(&source.id));
-        let kept = Vec::from_iter(kept.filter(|source| genesis.source_owner(&source.id).is_none()).cloned());
+        let mut kept = Vec::new();
+        for source in &known.sources {
+            let is_removed = self.mentions.sources && !relayed_sources.contains(&source.id);
+            let is_in_file = genesis.source_owner(&source.id).is_some();
+            if !is_removed && !is_in_file {
+                kept.push(source.clone());
+            }
+        }
         genesis.sources.extend(kept);
         genesis.sources.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(genesis)
@@ -189,18 +212,20 @@ impl PolicyFile {
             return Ok(self);
         }
         let all_existing = all_siblings(known);
-        // Entries of one group get the same key, so it is computed only once.
+        // Entries with the same written key and the same siblings get the same key, so it is cached.
         let mut key_by_group = BTreeMap::new();
         let mut entries = self.entries(known);
         for entry in entries.iter_mut().filter(|entry| entry.needs_bound_keys()) {
-            let key = *key_by_group
+            let written_key = *entry.agent;
+            let accepted_key = *key_by_group
                 .entry(entry.group())
-                .or_insert_with(|| current_key(*entry.agent, &entry.key_sources(&all_existing), bound));
-            if entry.known.is_none() {
-                *entry.agent = Some(key.ok_or_else(|| IncompleteTarget::Agent(entry.id.clone()))?);
-            } else if key != *entry.agent {
-                // The file names a replaced key, and this existing entry was added with its successor.
-                // Without a key in the file, the entry keeps the one that it has.
+                .or_insert_with(|| current_key(written_key, &entry.key_sources(&all_existing), bound));
+            let is_new = entry.known.is_none();
+            if is_new {
+                *entry.agent = Some(accepted_key.ok_or_else(|| IncompleteTarget::Agent(entry.id.clone()))?);
+            } else if accepted_key != written_key {
+                // The file names a key that has been replaced. Clear it, so that this existing entry keeps
+                // the key that it has in the cluster.
                 *entry.agent = None;
             }
         }
@@ -226,12 +251,16 @@ impl PolicyFile {
     /// Returns an entry for each target and pattern of the file, with its siblings: the targets and patterns
     /// in `known` from which it can inherit an owner and an agent key.
     fn entries(&mut self, known: &Genesis) -> Vec<Entry<'_>> {
-        let mut rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
+        // For each `[[target]]` table, collect those of its targets that the cluster already has.
+        let mut existing_rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
         for target in &self.targets {
-            rows.entry(target.table).or_default().extend(known.target(&target.id).map(Sibling::from));
+            let rows = existing_rows.entry(target.table).or_default();
+            if let Some(existing) = known.target(&target.id) {
+                rows.push(Sibling::from(existing));
+            }
         }
         let by_table = BTreeMap::from_iter(
-            rows.into_iter().map(|(table, rows)| (table, Rc::new(Siblings::from_iter(rows)))),
+            existing_rows.into_iter().map(|(table, rows)| (table, Rc::new(Siblings::from_iter(rows)))),
         );
         let targets = self.targets.iter_mut().map(|target| {
             // A target's siblings are the existing targets of its table, or else the pattern that covers it.

@@ -64,6 +64,26 @@ struct InvalidRow {
     why: String,
 }
 
+/// The message of an error in one row, without its location.
+struct RowError(String);
+
+/// Validates the table that one row produces, and fills in the placeholders of the target's `seen` series.
+fn check_row_target(
+    table: TargetTableText,
+    table_index: usize,
+    source: ConfigText<'_>,
+) -> Result<FileTarget, RowError> {
+    // Computing an error's line number scans the whole text, and every row may have an error.
+    let without_text = ConfigText { text: "", ..source };
+    let mut target = table
+        .into_file_target(table_index, without_text)
+        .map_err(|error| RowError(error.message().to_owned()))?;
+    for series in &mut target.seen {
+        series.fill_placeholders(&target.id, &target.labels).map_err(RowError)?;
+    }
+    Ok(target)
+}
+
 /// Returns the target of each row. The error is that of the first invalid row, and names all rows that share it.
 fn check_rows(
     table: &TargetTableText,
@@ -76,25 +96,10 @@ fn check_rows(
     for row in rows {
         let text = table.apply_row(row, source)?;
         let id = text.id.get_ref().clone();
-        // Pass an empty text: computing an error's line number scans the whole text, and every row may have
-        // an error.
-        let why = match text.into_file_target(table_index, ConfigText { text: "", ..source }) {
-            Ok(mut target) => {
-                let filled = target
-                    .seen
-                    .iter_mut()
-                    .try_for_each(|series| series.fill_placeholders(&target.id, &target.labels));
-                match filled {
-                    Ok(()) => {
-                        targets.push(FileTarget { row: Some(row.span()), ..target });
-                        continue;
-                    }
-                    Err(why) => why,
-                }
-            }
-            Err(error) => error.message().to_owned(),
-        };
-        invalid_rows.push(InvalidRow { id, span: row.span(), why });
+        match check_row_target(text, table_index, source) {
+            Ok(target) => targets.push(FileTarget { row: Some(row.span()), ..target }),
+            Err(RowError(why)) => invalid_rows.push(InvalidRow { id, span: row.span(), why }),
+        }
     }
 
     let Some(InvalidRow { why, span, .. }) = invalid_rows.first() else { return Ok(targets) };

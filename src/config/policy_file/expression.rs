@@ -135,8 +135,10 @@ fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, Co
     Ok(Indicator { selector, statistic, combine })
 }
 
-/// Resolves the `found()` calls, with which expressions refer to other policies, after all policies have been
-/// parsed. `step_offsets` holds the file offsets of the evaluation steps of each policy's expression.
+/// Checks that each `found('NAME')` in an expression names a policy that it may refer to. An expression with
+/// no inputs gets the indicator of the first other policy that it names, because every policy needs one.
+///
+/// `step_offsets[policy][step]` is the file offset at which an error in that step is reported.
 pub(super) fn resolve_policy_references(
     policies: &mut [Policy],
     step_offsets: &[Vec<usize>],
@@ -161,11 +163,8 @@ pub(super) fn resolve_policy_references(
                 first_referenced_indicator.get_or_insert_with(|| referenced.indicator.clone());
             }
         }
-        // Every policy needs an indicator. An expression without inputs borrows that of the first policy that
-        // it refers to.
-        if expression.names().is_empty()
-            && let Some(first_referenced_indicator) = first_referenced_indicator
-        {
+        let has_no_inputs = expression.names().is_empty();
+        if has_no_inputs && let Some(first_referenced_indicator) = first_referenced_indicator {
             policies[policy_index].indicator = first_referenced_indicator;
         }
     }
@@ -210,6 +209,8 @@ fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, E
     })
 }
 
+/// Parses a CEL expression and lowers it to evaluation steps. `known` lists the valid input names. Of several
+/// syntax errors, the first is returned.
 fn parse(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionParseError> {
     let parsed = cel::parser::Parser::new().parse_with_source_info(text);
     let (expression, info) = parsed.map_err(|errors| {
@@ -254,6 +255,7 @@ impl ExpressionCompiler<'_> {
         self.lowered.offsets.push(at);
     }
 
+    /// Emits the evaluation steps of a syntax tree node: a number, an input, or an operator or function call.
     fn lower_expression(&mut self, expression: &IdedExpr) -> Result<(), ExpressionParseError> {
         let at = self.offset_of(expression);
         match &expression.expr {
@@ -459,15 +461,19 @@ fn check_operand_count(operands: usize, at: usize) -> Result<u8, ExpressionParse
 /// Maps a byte offset in the value of a TOML string to the offset in its source text, which includes quotes
 /// and escapes. The value must be ASCII up to that offset.
 fn offset_in_raw_string(raw: &str, at: usize) -> usize {
-    let quotes = if raw.starts_with("\"\"\"") || raw.starts_with("'''") { 3 } else { 1 };
+    let is_multi_line = raw.starts_with("\"\"\"") || raw.starts_with("'''");
+    let body = if is_multi_line {
+        let after_quotes = &raw[3..];
+        // The newline after the opening quotes is not part of the value.
+        after_quotes.strip_prefix("\r\n").or(after_quotes.strip_prefix('\n')).unwrap_or(after_quotes)
+    } else {
+        raw.get(1..).unwrap_or_default()
+    };
     // Strings in single quotes are literal.
     let has_escapes = raw.starts_with('"');
-    let mut index = quotes;
-    if quotes == 3 {
-        // The newline after the opening quotes is not part of the value.
-        let body = &raw[quotes..];
-        index += body.len() - body.strip_prefix("\r\n").or(body.strip_prefix('\n')).unwrap_or(body).len();
-    }
+
+    // Advance through the source text (`index`) and the value (`value_offset`) together.
+    let mut index = raw.len() - body.len();
     let mut value_offset = 0;
     while let Some(rest) = raw.get(index..) {
         let escaped = if has_escapes { rest.strip_prefix('\\') } else { None };

@@ -18,6 +18,13 @@ pub(super) fn placeholder_key() -> PublicKey {
     SecretKey::from_seed(&[0; 32]).public()
 }
 
+/// Returns the value that is set, or `None` unless exactly one of the alternatives is set.
+pub(super) fn exactly_one<T>(alternatives: impl IntoIterator<Item = Option<T>>) -> Option<T> {
+    let mut values = alternatives.into_iter().flatten();
+    let first = values.next()?;
+    values.next().is_none().then_some(first)
+}
+
 /// Parses a flag that must be `true` or omitted. If it is set, returns `meaning` with the flag's location.
 pub(super) fn parse_true_flag<T>(
     flag: Option<&Spanned<bool>>,

@@ -57,19 +57,24 @@ impl NameLocations {
 /// Returns a note for each pattern of a freeze or a proposer that matches no target, which is usually a typo.
 pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item = String> {
     let Governance { calendars, proposers, .. } = &genesis.governance;
-    let freezes = calendars.iter().map(|(name, calendar)| ("calendar", name, &calendar.freezes));
-    let tables =
-        freezes.chain(proposers.iter().map(|(name, proposer)| ("proposer", name, &proposer.targets)));
-    tables.flat_map(move |(table, name, patterns)| {
-        let is_unmatched = |glob: &&String| {
-            !genesis.present_targets().any(|(_, target)| matches_glob(glob, &target.id))
-                && !genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob))
-        };
-        patterns
-            .iter()
-            .filter(is_unmatched)
-            .map(move |pattern| format!("{table} {name}: the pattern {pattern:?} matches no target"))
-    })
+    let mut notes = Vec::new();
+    let mut check_globs = |table: &str, name: &str, globs: &BTreeSet<String>| {
+        for glob in globs {
+            let matches_target = genesis.present_targets().any(|(_, target)| matches_glob(glob, &target.id));
+            // The members of a `[[pattern]]` join at run time.
+            let may_match_later = genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
+            if !matches_target && !may_match_later {
+                notes.push(format!("{table} {name}: the pattern {glob:?} matches no target"));
+            }
+        }
+    };
+    for (name, calendar) in calendars {
+        check_globs("calendar", name, &calendar.freezes);
+    }
+    for (name, proposer) in proposers {
+        check_globs("proposer", name, &proposer.targets);
+    }
+    notes.into_iter()
 }
 
 /// Collects the proposal settings, calendars, proposers, and each policy's paging, schedule and pause cap.
@@ -94,6 +99,7 @@ pub(super) fn check_governance(
         ..Governance::default()
     };
 
+    // Each location is a table's kind, such as `calendar`, and its name as written in the file.
     let mut locations: Vec<_> =
         file.calendar.iter().map(|calendar| ("calendar", calendar.name.clone())).collect();
     // `[cycle]` has no name, so its errors are located under an empty one.

@@ -42,24 +42,26 @@ impl PolicyFile {
     /// and which are in shadow mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared_policies();
-        // A policy is useful without an action if it is a witness, pages, or feeds an expression that pages.
-        let witnesses = declared
-            .iter()
-            .filter_map(|policy| policy.action.as_ref())
-            .flat_map(|action| action.witnesses.clone())
-            .chain(self.outline.page_inputs(&declared).into_iter().map(str::to_owned));
-        let needs_no_action =
-            BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
-        let risks_of = |policy| [advice::cron_job_note(policy), advice::false_reading_note(policy)];
-        let risks = Vec::from_iter(declared.iter().flat_map(risks_of).flatten());
-        let notes = self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
+        // A policy is useful without an action if it pages, feeds an expression that pages, or is a witness.
+        let mut needs_no_action = BTreeSet::from_iter(self.outline.governance.pages.iter().cloned());
+        needs_no_action.extend(self.outline.page_inputs(&declared).into_iter().map(str::to_owned));
+        for action in declared.iter().filter_map(|policy| policy.action.as_ref()) {
+            needs_no_action.extend(action.witnesses.iter().cloned());
+        }
+        let mut risks = Vec::new();
+        for policy in &declared {
+            risks.extend(advice::cron_job_note(policy));
+            risks.extend(advice::false_reading_note(policy));
+        }
+
+        let notes = self.outline.declarations().filter_map(move |(policy, instances)| match &policy.action {
             // A conservation check cannot have an action.
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None if needs_no_action.contains(&policy.name) => None,
+            None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
             // A brake's policies are generated from a goal, which gets the note instead.
             Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
-            None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
-            Some(action) => match self.check_required_witnesses(indices) {
+            Some(action) => match self.check_required_witnesses(instances) {
                 Ok(()) => advice::policy_action_note(policy, action, &self.outline, &declared),
                 Err(why) => Some(format!(
                     "policy {} has medium or high risk and stays in shadow mode: {why}",

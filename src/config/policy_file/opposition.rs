@@ -18,6 +18,7 @@ const ANY_DATE: UnixMillis = UnixMillis::new(1_800_000_000_000);
 /// The period over which calendars are compared. It includes both changes of the clocks.
 const YEAR: Millis = Millis::from_secs(366 * 86_400);
 const DAY: Millis = Millis::from_secs(86_400);
+const MILLIS_PER_MINUTE: u64 = 60_000;
 
 /// Returns a warning for each pair of enabled policies that can move one target in opposite directions at
 /// once.
@@ -109,15 +110,19 @@ fn can_hold_together(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
         && overlap(&Vec::from_iter(times(one).chain(times(other))), genesis)
 }
 
-/// Returns whether the condition of `one` is certainly false while `other` has its symptom.
+/// Returns whether the condition of `one` is certainly false while `other` has its symptom. Only one order of
+/// each pair of conditions is recognized, so callers try both.
 fn excludes(one: &Policy, other: &Policy) -> bool {
     let is_same_series = one.indicator == other.indicator && one.over == other.over;
     match (&one.condition, &other.condition) {
         (
-            Condition::Threshold { side: ThresholdSide::Below, enter: low, leave: low_until, .. },
-            Condition::Threshold { side: ThresholdSide::Above, enter: high, leave: high_until, .. },
-            // The value that starts either symptom ends the other one.
-        ) => is_same_series && low <= high_until && high >= low_until,
+            Condition::Threshold { side: ThresholdSide::Below, enter: low_start, leave: low_end, .. },
+            Condition::Threshold { side: ThresholdSide::Above, enter: high_start, leave: high_end, .. },
+        ) => {
+            let low_start_ends_high = low_start <= high_end;
+            let high_start_ends_low = high_start >= low_end;
+            is_same_series && low_start_ends_high && high_start_ends_low
+        }
         // A threshold needs samples, unless it looks back over a period.
         (Condition::Absence { .. }, Condition::Threshold { .. }) => {
             one.indicator.selector == other.indicator.selector && other.over.is_none()
@@ -144,10 +149,14 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
         |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
     // The answer can change only when a calendar does, so only those times are tested.
     let has_overlap = |from: UnixMillis, until: UnixMillis| {
-        let next_change = |time: &UnixMillis| {
-            calendars.iter().filter_map(|(calendar, _)| calendar.next_change(*time, until.since(*time))).min()
-        };
-        std::iter::successors(Some(from), next_change).any(is_in_all)
+        let mut time = from;
+        while !is_in_all(time) {
+            let changes =
+                calendars.iter().filter_map(|(calendar, _)| calendar.next_change(time, until.since(time)));
+            let Some(next_change) = changes.min() else { return false };
+            time = next_change;
+        }
+        true
     };
 
     // Start where the offsets of all time zones are known. Those of UTC start at zero, and any date will do.
@@ -160,7 +169,7 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     // A one-off period may lie outside that year.
     let mut one_off_periods = calendars.iter().flat_map(|(calendar, _)| &calendar.once);
     one_off_periods.any(|(first_minute, _)| {
-        let from = UnixMillis::new(first_minute * 60_000);
+        let from = UnixMillis::new(first_minute * MILLIS_PER_MINUTE);
         // `from` is a local time, so allow a day for its offset. A further week covers every weekly period.
         has_overlap(from.minus(DAY), from.plus(DAY.times(8)))
     })

@@ -65,6 +65,8 @@ pub(super) fn check_patterns(
 }
 
 impl PatternText {
+    /// Validates a `[[pattern]]` table. The file may omit the owner and the agent key, so the result holds
+    /// them as options, beside an `outline` of the pattern with placeholders for both.
     fn into_file_pattern(self, source: ConfigText<'_>) -> Result<FilePattern, ConfigError> {
         let objects = self.object_kind(source)?;
         let owner = check_owner(self.owner, source)?;
@@ -83,7 +85,6 @@ impl PatternText {
             mode: self.mode.unwrap_or(PolicyMode::Act),
             max_members: self.max_members,
             max_changing: self.max_changing,
-            // The placeholders for the owner and the agent are replaced when the genesis is built.
             owner: owner.clone().unwrap_or_else(|| "owner".to_owned()),
             agent: placeholder_key(),
         };

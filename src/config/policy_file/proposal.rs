@@ -96,7 +96,8 @@ impl EngineListing {
     }
 
     /// Returns a note about a target that is already in the file, if something else also changes it, or if it
-    /// lacks the label with its name in the engine's metrics.
+    /// lacks the label with its name in the engine's metrics. `labels` are the target's labels in the file,
+    /// and `values` identify it in the engine's listing.
     fn note_for_existing_target(
         &self,
         id: &TargetId,
@@ -149,9 +150,9 @@ impl EngineListing {
         *table.id.get_ref() == self.id_pattern() && (takes_any_size || defaults_to_running)
     }
 
-    /// Compares the engine's resources with a policy file, and proposes adding and removing the targets for
-    /// which `in_scope` is true. If a new `[[target]]` table is added, the keys in `more_keys` are written
-    /// into it.
+    /// Returns the policy file with rows added for the engine's new resources and removed for its vanished
+    /// ones, and a summary of the changes. Only targets for which `in_scope` is true are touched. If a new
+    /// `[[target]]` table is needed, the TOML lines in `more_keys` are written into it.
     #[doc(hidden)]
     pub fn propose_target_changes(
         &self,
@@ -161,8 +162,11 @@ impl EngineListing {
     ) -> Result<DiscoveryProposal, ConfigError> {
         let file = PolicyFile::parse(source.file, source.text)?;
         let mut proposal = DiscoveryProposal::default();
-        let mut discovered: DiscoveredItems<'_> =
-            self.found.iter().map(|item @ (values, _)| (self.sanitized_target_id(values), item)).collect();
+        let mut discovered = DiscoveredItems::new();
+        for (label_values, state) in &self.found {
+            discovered.insert(self.sanitized_target_id(label_values), (label_values, state));
+        }
+        // Each edit is a byte range of the file and its replacement.
         let mut edits = Vec::new();
         let existing_ids = self.review_existing_targets(
             &file,
@@ -210,8 +214,10 @@ impl EngineListing {
         Ok(DiscoveryProposal { text: apply_edits(source.text, edits), ..proposal })
     }
 
-    /// Compares the file's targets of this kind with the `discovered` items, and adds `edits` that delete the rows of
-    /// those that no longer exist. Returns the IDs under which the engine would list the file's targets.
+    /// Compares the file's targets of this kind with the engine's `discovered` items, and records each in
+    /// `proposal` as unchanged, removed, or skipped with a note. `edits` gets the deletions of removed rows.
+    ///
+    /// Returns the IDs under which the engine would list the file's targets.
     fn review_existing_targets(
         &self,
         file: &PolicyFile,
@@ -266,14 +272,17 @@ impl EngineListing {
         existing_ids
     }
 
+    /// Describes a discovered item for validation. `values` are the values of its identifying labels, and
+    /// `slots` is its size if it is a pool.
     fn build_candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
-        let labels = self
-            .labels
-            .iter()
-            .copied()
-            .zip(values.iter().cloned())
-            .chain(self.metric_label_if_needed(id, values));
-        let labels = labels.map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>().into();
+        let mut labels = BTreeMap::new();
+        for (label, value) in self.labels.iter().zip(values) {
+            labels.insert((*label).to_owned(), value.clone());
+        }
+        if let Some((label, name_in_metrics)) = self.metric_label_if_needed(id, values) {
+            labels.insert(label.to_owned(), name_in_metrics);
+        }
+        let labels = labels.into();
         TargetCandidate {
             id: id.clone(),
             labels,
@@ -333,20 +342,30 @@ fn end_of_line(text: &str, index: usize) -> Option<usize> {
 
 /// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.
 fn ranges_to_delete(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    let mut ranges = vec![row.clone()];
+
     // The comma may follow after white space and comments.
     let mut rest = text[row.end..].trim_start();
     while rest.starts_with('#') {
-        rest = rest.split_once('\n').unwrap_or_default().1.trim_start();
+        let (_comment, later_lines) = rest.split_once('\n').unwrap_or_default();
+        rest = later_lines.trim_start();
     }
-    let next_token = text.len() - rest.len();
-    let comma = rest.starts_with(',').then_some(next_token..next_token + 1);
+    if rest.starts_with(',') {
+        let comma = text.len() - rest.len();
+        ranges.push(comma..comma + 1);
+    }
 
-    let text_before_line = text[..row.start].trim_end_matches([' ', '\t']).strip_suffix('\n');
-    let line_end = end_of_line(text, row.end + usize::from(text[row.end..].starts_with(',')));
-    let line = text_before_line
-        .zip(line_end)
-        .map(|(before, line_end)| before.trim_end_matches('\r').len()..line_end);
-    [Some(row), comma, line].into_iter().flatten()
+    // If only indentation precedes the row and at most a comment follows, delete from the previous line
+    // break.
+    let after_row = if text[row.end..].starts_with(',') { row.end + 1 } else { row.end };
+    let before_indentation = text[..row.start].trim_end_matches([' ', '\t']);
+    if let Some(earlier_lines) = before_indentation.strip_suffix('\n')
+        && let Some(line_end) = end_of_line(text, after_row)
+    {
+        let line_break = earlier_lines.trim_end_matches('\r').len();
+        ranges.push(line_break..line_end);
+    }
+    ranges.into_iter()
 }
 
 /// Returns the text with each range replaced. Ranges may overlap.

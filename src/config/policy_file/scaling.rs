@@ -24,6 +24,7 @@ fn summed_indicator(
     Ok(Indicator { selector: check_series(series, source)?, statistic, combine: SeriesAggregation::Sum })
 }
 
+/// Validates a `capacity` condition, which sizes a pool from its measured work, completions and backlog.
 pub(super) fn check_capacity_model(
     text: CapacityText,
     source: ConfigText<'_>,

@@ -101,8 +101,8 @@ fn check_policies(
     let mut names = BTreeMap::new();
     let mut keep_by_default = BTreeSet::new();
     // A policy may refer to a later one, so references are checked last. These locations are for their errors.
-    let mut witness_keys = Vec::new();
-    let mut step_offsets = Vec::new();
+    let mut witness_keys = Vec::new(); // A policy's index, and the location of its `witness` key.
+    let mut step_offsets = Vec::new(); // For each policy, the file offsets of its expression's steps.
     for table in tables {
         let whole = table.span();
         let text = table.into_inner();
@@ -125,12 +125,14 @@ fn check_policies(
                 keep_by_default.insert(policy.name.clone());
             }
         }
-        // A goal with a brake generates policies that must follow it. They have no text, and so no offsets.
         let brakes = policy.brake_policies();
         policies.push(policy);
         step_offsets.push(steps);
-        policies.extend(brakes);
-        step_offsets.resize(policies.len(), Vec::new());
+        // A goal with a brake generates policies that must follow it. They have no text, and so no offsets.
+        for brake in brakes {
+            policies.push(brake);
+            step_offsets.push(Vec::new());
+        }
     }
     for table in conservation_tables {
         let text = table.into_inner();

@@ -4,7 +4,7 @@ use std::ops::Range;
 use toml::Spanned;
 
 use super::{
-    fields::{check_series, parse_true_flag},
+    fields::{check_series, exactly_one, parse_true_flag},
     limit::LimitText,
     text::{ChoiceText, KeyText, NumericTargetToml, SeriesText, SwitchState, TargetTableText, TasksText},
 };
@@ -107,8 +107,7 @@ impl TargetTableText {
         });
         let notice = parse_true_flag(self.notice.as_ref(), TargetKind::Notice, source)?;
 
-        let mut kinds = [pool, switch, tasks, number, choice, notice].into_iter().flatten();
-        let (Some((kind, span)), None) = (kinds.next(), kinds.next()) else {
+        let Some((kind, span)) = exactly_one([pool, switch, tasks, number, choice, notice]) else {
             let message = "a target needs exactly one of `pool`, `switch`, `tasks`, `number`, `choice` or `notice = \
                  true`";
             return Err(source.error(self.id.span(), message));

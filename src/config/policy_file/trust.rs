@@ -63,10 +63,10 @@ pub(super) fn shared_relay_warnings(genesis: &Genesis) -> Vec<String> {
             };
             if let Some(relay) = genesis.relays.iter().find(carries_both) {
                 warnings.push(format!(
-"relay {} carries sources of both policy {} and its witness {}, so that relay alone could trigger a \
-                     plan; send the witness's source through another party's relay",
-relay.name, declared.name, witness.name
-));
+                    "relay {} carries sources of both policy {} and its witness {}, so that relay alone could \
+                     trigger a plan; send the witness's source through another party's relay",
+                    relay.name, declared.name, witness.name
+                ));
                 break;
             }
         }

@@ -53,10 +53,11 @@ pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, SshAgen
         Ok(response)
     };
     let response = exchange().map_err(|error| SshAgentError::Unreachable { socket: socket.into(), error })?;
-    // Instead of parsing the response, take its last 64 bytes and check that they encode to the same
-    // response.
-    let is_signature =
-        |bytes: &&[u8; 64]| response == [&[SIGN_RESPONSE][..], &ssh_string(&ssh_blob(*bytes))].concat();
-    let signature = response.last_chunk().filter(is_signature).map(|bytes| Signature::from_bytes(*bytes));
-    signature.ok_or(SshAgentError::NoSignature)
+    // An Ed25519 signature is the last 64 bytes. Instead of parsing the rest, encode it again and compare.
+    let signature: &[u8; 64] = response.last_chunk().ok_or(SshAgentError::NoSignature)?;
+    let expected_response = [&[SIGN_RESPONSE][..], &ssh_string(&ssh_blob(signature))].concat();
+    if response != expected_response {
+        return Err(SshAgentError::NoSignature);
+    }
+    Ok(Signature::from_bytes(*signature))
 }
