@@ -58,19 +58,7 @@ impl ClusterAccess {
         }
 
         let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
-        // Given URLs are reached with the key only if they use TLS, and no token or CA is configured.
-        let has_only_key = signer.is_some() && self.settings == ClientSettings::default();
-        let may_use_key = given_urls.is_empty()
-            || (has_only_key && given_urls.iter().all(|url| url.starts_with("https://")));
-        let root_file = if may_use_key { self.root.as_deref() } else { None };
-        let root = match root_file.map(read_root) {
-            Some(Ok(root)) if has_api_addresses(&root) => Some(root),
-            Some(Err(error)) if signer.is_some() => return Err(error),
-            // Without a key, an unreadable root does not matter here. A command that needs it reports the
-            // error.
-            Some(_) | None => None,
-        };
-        let Some(root) = root else {
+        let Some(root) = self.root_for_key_authentication(signer.is_some())? else {
             let urls = if given_urls.is_empty() {
                 DEV_REPLICA_URLS.map(str::to_owned).to_vec()
             } else {
@@ -84,9 +72,12 @@ impl ClusterAccess {
             });
         };
 
-        let key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
-        let (key, authorization) =
-            connection_key(key, open_follower(HttpClient::new(), root.clone()).roots().newest_root())?;
+        let operator_key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
+        // The TLS key depends on the newest root that is saved on disk. Reading that sends no request.
+        let (key, authorization) = connection_key(
+            operator_key,
+            open_follower(HttpClient::new(), root.clone()).roots().newest_root(),
+        )?;
         let client = HttpClient::with_key(&self.settings, key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
         // If the known committee is gone, root files beside the pinned one may lead to the current one.
@@ -108,6 +99,27 @@ impl ClusterAccess {
         check_addresses(&client, given_urls)?;
         let urls = if given_urls.is_empty() { follower.urls() } else { given_urls }.to_vec();
         Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
+    }
+
+    /// Returns the pinned root if the client must authenticate with a key: the root lists API addresses, and
+    /// no option asks for another way to connect.
+    fn root_for_key_authentication(&self, has_key: bool) -> Result<Option<VerifiedRoot>, ClientError> {
+        let Some(root_file) = &self.root else { return Ok(None) };
+        if !self.replicas.is_empty() {
+            // Given URLs are reached with the key only if they use TLS, and no token or CA is configured.
+            let all_use_tls = self.replicas.iter().all(|url| url.starts_with("https://"));
+            let has_only_key = has_key && self.settings == ClientSettings::default();
+            if !all_use_tls || !has_only_key {
+                return Ok(None);
+            }
+        }
+        match read_root(root_file) {
+            Ok(root) => Ok(has_api_addresses(&root).then_some(root)),
+            Err(error) if has_key => Err(error),
+            // Without a key, an unreadable root does not matter here. A command that needs it reports the
+            // error.
+            Err(_) => Ok(None),
+        }
     }
 
     /// Creates a client for the given replica, or else for the first one in the root that responds.

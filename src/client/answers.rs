@@ -73,15 +73,18 @@ impl Replicas {
         round.end_by(Instant::now() + self.timeout);
         // Stop waiting soon once at most f replicas are missing and some answer is usable.
         let patience = |round: &Round<Result<T, NoAnswer>>| {
-            let are_at_most_f_missing = round.answers().count() + self.needed > self.urls.len();
+            let missing = self.urls.len() - round.answers().count();
+            let are_at_most_f_missing = missing < self.needed; // `needed` is f + 1.
             (are_at_most_f_missing && round.answers().any(Result::is_ok)).then_some(self.straggler_wait)
         };
         let results = self.urls.iter().cloned().zip(round.gather(patience).await);
         results.filter_map(|(url, result)| Some((url, result?))).collect()
     }
 
-    /// Runs `ask` for every replica at once, and returns the successful answers. Fails if there are none, or
-    /// if f + 1 replicas report "not found" while fewer return an answer, each of which `is_empty`.
+    /// Runs `ask` for every replica at once, and returns the successful answers.
+    ///
+    /// Fails if there are none. It also fails if the answers are outvoted: f + 1 replicas report "not found",
+    /// and the fewer that do answer return nothing, according to `is_empty`.
     pub async fn ask_all<T, F>(
         &self,
         ask: impl Fn(ReplicaClient) -> F,
@@ -97,12 +100,17 @@ impl Replicas {
         if results.is_empty() {
             return Err(ClientError::NoAnswerInTime);
         }
-        let errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
-        let is_confirmed_not_found = errors.clone().filter(|error| error.is_definite).count() >= needed;
-        // Prefer a "not found" response to other errors, such as a timeout.
-        let best_error = errors.min_by_key(|error| !error.is_definite).cloned();
-        let by_url: Vec<_> =
-            results.into_iter().filter_map(|(url, result)| Some((url, result.ok()?))).collect();
+        let mut by_url = Vec::new();
+        let mut errors = Vec::new();
+        for (url, result) in results {
+            match result {
+                Ok(answer) => by_url.push((url, answer)),
+                Err(error) => errors.push(error),
+            }
+        }
+        // A definite error is a "not found" response. It is more useful than others, such as a timeout.
+        let is_confirmed_not_found = errors.iter().filter(|error| error.is_definite).count() >= needed;
+        let best_error = errors.iter().find(|error| error.is_definite).or(errors.first()).cloned();
         let is_outvoted = is_confirmed_not_found
             && by_url.len() < needed
             && by_url.iter().all(|(_, answer)| is_empty(answer));
@@ -124,7 +132,8 @@ pub async fn fetch_page<T: DeserializeOwned>(
     fetch_page_up_to(replica, &with_query(path, query), MAX_PAGE_BYTES).await
 }
 
-/// Like [`fetch_page`], for a path with its query whose honest response has at most this many bytes.
+/// Fetches a JSON response of at most `bytes` bytes, and parses it with the control characters in its strings
+/// escaped. `path` includes the query.
 pub async fn fetch_page_up_to<T: DeserializeOwned>(
     replica: &ReplicaClient,
     path: &str,

@@ -55,6 +55,7 @@ impl ClusterConnection {
     ) -> Result<Self, ClientError> {
         let Connection { client: http, urls, roots, signer } = access.connect().await?;
         let mut client = OperatorClient::new(http, &urls, timeout);
+        // The number of replicas that serve the root. It stays `None` if the root is pinned.
         let mut served_by = None;
         let roots = match (roots, &access.root) {
             // `connect` has already followed the roots at the addresses that this client will use.

@@ -34,20 +34,22 @@ impl Health {
         // The median keeps a faulty replica from deciding the committee's size.
         let size = sizes.get(sizes.len() / 2).and_then(|size| CommitteeSize::new(*size).ok());
 
-        let problem_lists = Vec::from_iter(answered.iter().map(|(line, status)| {
-            // If two replicas claim one name, their URLs identify them, so that neither can impersonate the
-            // other.
+        // Each list is a replica's name with its problems. An earlier release sends no list, so a less
+        // complete one is inferred from its status. `sent_lists` omits those.
+        let mut problem_lists = Vec::new();
+        let mut sent_lists = Vec::new();
+        for (line, status) in &answered {
+            // If two replicas claim one name, their URLs identify them, so neither can impersonate the other.
             let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
             let name = if is_unique { &*status.replica } else { &*line.url };
-            (name, &line.problems[..])
-        }));
+            let list = (name, &line.problems[..]);
+            problem_lists.push(list);
+            if !line.is_inferred {
+                sent_lists.push(list);
+            }
+        }
         let max_faults = size.map_or(0, CommitteeSize::max_faults);
         let mut problems = merge(&problem_lists, max_faults);
-
-        // An earlier release sends no list of problems. Its list is inferred from its status, and is less
-        // complete.
-        let sent_lists = problem_lists.iter().zip(&answered).filter(|(_, (line, _))| !line.is_inferred);
-        let sent_lists = Vec::from_iter(sent_lists.map(|(list, _)| *list));
         let has_mixed_releases = !sent_lists.is_empty() && sent_lists.len() < problem_lists.len();
         if has_mixed_releases {
             prefer_sent_lists(&mut problems, merge(&sent_lists, max_faults));
@@ -55,8 +57,9 @@ impl Health {
 
         let names = Vec::from_iter(problem_lists.iter().map(|(name, _)| *name));
         let mut client_problems = unanswered(lines.values().copied(), &problems, &names);
-        client_problems
-            .extend(size.and_then(|size| too_few_answers(answered.len(), lines.len(), size, &problems)));
+        if let Some(size) = size {
+            client_problems.extend(too_few_answers(answered.len(), lines.len(), size, &problems));
+        }
         problems.extend(client_problems.into_iter().map(|problem| MergedProblem { problem, reported_by: 0 }));
         Self {
             level: overall_level(&problems, answered.len(), size),
@@ -124,18 +127,20 @@ fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&
     }
 }
 
-/// Replaces the pages and policy problems in `problems` with those in `sent`, which is merged only from
-/// replicas that send a list. Earlier releases cannot judge policies, so they must not outvote a page.
+/// Corrects the merged `problems` of a cluster with mixed releases. Earlier releases cannot judge policies,
+/// so they must not outvote newer ones. `sent` is merged from the newer replicas alone, and its problems that
+/// page or concern a policy replace those in `problems`.
 fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProblem>) {
     let is_about_policy = |problem: &Problem| matches!(problem.subject, Subject::Policy(_));
     sent.retain(|merged| merged.problem.severity == Severity::Page || is_about_policy(&merged.problem));
     let keys = BTreeSet::from_iter(sent.iter().map(|merged| merged.problem.key()));
     let has_page = sent.iter().any(|merged| merged.problem.severity == Severity::Page);
-    // A halt stays, because earlier releases report it too. `Unconfirmed` goes once a page is confirmed.
     let is_replaced = |problem: &Problem| {
-        keys.contains(&problem.key())
-            || (is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted)
-            || (problem.kind == ProblemKind::Unconfirmed && has_page)
+        // Earlier releases do report a halted policy.
+        let needs_newer_release = is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted;
+        // `Unconfirmed` means that too few replicas report some problem, and `sent` now confirms one.
+        let is_now_confirmed = problem.kind == ProblemKind::Unconfirmed && has_page;
+        keys.contains(&problem.key()) || needs_newer_release || is_now_confirmed
     };
     problems.retain(|merged| !is_replaced(&merged.problem));
     problems.extend(sent);
@@ -155,9 +160,11 @@ fn unanswered<'a>(
     };
     // A URL does not show its replica's name, so a `ReplicaDown` problem is the cause only if there is
     // exactly one, and exactly one silent URL. Otherwise the cause is a lost quorum, if there is one.
-    let cause = match (&Vec::from_iter(merged_problems().filter(is_down_and_silent))[..], silent.len()) {
-        ([down], 1) => Some(*down),
-        _ => merged_problems().find(|problem| problem.kind == ProblemKind::QuorumLost),
+    let down = Vec::from_iter(merged_problems().filter(is_down_and_silent));
+    let cause = if down.len() == 1 && silent.len() == 1 {
+        Some(down[0])
+    } else {
+        merged_problems().find(|problem| problem.kind == ProblemKind::QuorumLost)
     };
     silent
         .into_iter()
@@ -196,9 +203,9 @@ fn overall_level(problems: &[MergedProblem], answered: usize, size: Option<Commi
     let is_not_signing = |problem: &&Problem| problem.kind == ProblemKind::NotSigning;
     let problems = || problems.iter().map(|merged| &merged.problem);
     let not_signing_count = problems().filter(is_not_signing).count();
-    // The committee's size suggests a quorum only if some replica that answered does sign.
-    let has_quorum = not_signing_count < answered
-        && size.is_some_and(|size| size.replicas() >= size.quorum() + not_signing_count);
+    let some_replica_signs = answered > not_signing_count;
+    let others_form_quorum = size.is_some_and(|size| size.replicas() >= size.quorum() + not_signing_count);
+    let has_quorum = some_replica_signs && others_form_quorum;
     let level = |problem: &Problem| {
         if has_quorum && is_not_signing(&problem) { ServiceLevel::Degraded } else { problem.level() }
     };

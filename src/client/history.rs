@@ -22,7 +22,8 @@ pub struct HistoryLine<'a> {
     pub confirmed_by: usize,
 }
 
-/// Fetches one replica's newest `limit` entries for a query, as one page.
+/// Fetches one replica's newest entries for a query, as one page. It has up to `limit + 1` entries, because
+/// the extra one shows that there are older entries.
 pub async fn fetch_newest(
     replica: ReplicaClient,
     query: Vec<(&'static str, Option<String>)>,
@@ -30,9 +31,8 @@ pub async fn fetch_newest(
 ) -> Result<HistoryPage, NoAnswer> {
     let mut all = HistoryPage { entries: Vec::new(), next: None, missing: Vec::new() };
     loop {
-        // One more than the limit shows whether there are older entries.
-        let paging =
-            [("before", all.next.take()), ("limit", Some((limit + 1 - all.entries.len()).to_string()))];
+        let still_wanted = limit + 1 - all.entries.len();
+        let paging = [("before", all.next.take()), ("limit", Some(still_wanted.to_string()))];
         let page: HistoryPage = fetch_page(&replica, "/v1/history", &[&query[..], &paging].concat()).await?;
         // A faulty replica could serve empty pages forever.
         all.next = if page.entries.is_empty() { None } else { page.next };
@@ -48,48 +48,56 @@ pub async fn fetch_newest(
 /// Merges the replicas' entries into the newest `limit` lines, oldest first. A line is confirmed if `needed`
 /// replicas have it. Also returns whether older entries were left out.
 pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<HistoryLine<'a>>, bool) {
-    let mut versions: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
+    // Each replica records local entries by its own clock, so they are matched by time instead of by block.
     let mut local_entries = Vec::new();
     for (replica, page) in pages.iter().enumerate() {
-        // Each replica records local entries by its own clock, so they are matched by time instead of by
-        // block.
-        local_entries
-            .extend(page.entries.iter().filter(|entry| entry.is_local()).map(|entry| (replica, entry)));
-        // A block can have equal entries. Numbering them gives each replica one vote for each.
-        let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
-        for entry in page.entries.iter().rev().filter(|entry| !entry.is_local()) {
-            let key = (entry.height, entry.kind, &entry.who, &entry.what);
-            let nth = *occurrences.entry(key).and_modify(|count| *count += 1).or_default();
-            versions.entry((key, nth)).or_default().push(entry);
-        }
+        let local = page.entries.iter().filter(|entry| entry.is_local());
+        local_entries.extend(local.map(|entry| (replica, entry)));
     }
-    // Take the most common version of each entry, ignoring its position within the block.
-    let chosen = versions.values().filter_map(|versions| {
-        let (entry, confirmed_by) =
-            most_frequent(versions, |entry| HistoryEntry { ordinal: 0, ..(*entry).clone() })?;
-        Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
-    });
-    let mut lines: Vec<HistoryLine<'_>> = chosen.chain(merge_local_entries(local_entries, needed)).collect();
+    let mut lines = merge_committed_entries(pages, needed);
+    lines.extend(merge_local_entries(local_entries, needed));
     lines.sort_by_key(|line| (line.entry.height, line.entry.ordinal));
-    // If enough replicas answered, only confirmed entries count, so that one replica cannot push the others'
-    // entries out of view.
-    let counts_towards_limit = |line: &HistoryLine<'_>| line.confirmed || pages.len() < needed;
-    let counted: Vec<usize> = lines
-        .iter()
-        .enumerate()
-        .filter(|(_, line)| counts_towards_limit(line))
-        .map(|(index, _)| index)
-        .collect();
-    let excess = counted.len().saturating_sub(limit);
-    let first_kept = if excess > 0 { counted[excess] } else { 0 };
+
+    // If enough replicas answered, only confirmed lines count towards the limit, so that one replica cannot
+    // push the others' entries out of view.
+    let enough_answered = pages.len() >= needed;
+    let counted_indexes =
+        Vec::from_iter((0..lines.len()).filter(|&index| lines[index].confirmed || !enough_answered));
+    let excess = counted_indexes.len().saturating_sub(limit);
+    let first_kept = if excess > 0 { counted_indexes[excess] } else { 0 };
+
     // One faulty replica must not be able to claim that there are older entries, unless too few answered.
+    let claims_needed = needed.min(pages.len()).max(1);
     let replicas_with_more = pages.iter().filter(|page| page.next.is_some()).count();
-    let has_older = first_kept > 0 || replicas_with_more >= needed.min(pages.len()).max(1);
+    let has_older = first_kept > 0 || replicas_with_more >= claims_needed;
     (lines.split_off(first_kept), has_older)
 }
 
+/// Returns one line for each entry that comes from a committed block, in the version that most replicas have.
+/// A line is confirmed if `needed` replicas have that version.
+fn merge_committed_entries<'a>(pages: &[&'a HistoryPage], needed: usize) -> Vec<HistoryLine<'a>> {
+    let mut versions_by_event: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
+    for page in pages {
+        // A block can have equal entries. Numbering them gives each replica one vote for each.
+        let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
+        for entry in page.entries.iter().rev().filter(|entry| !entry.is_local()) {
+            let event = (entry.height, entry.kind, &entry.who, &entry.what);
+            let occurrence = occurrences.entry(event).or_default();
+            versions_by_event.entry((event, *occurrence)).or_default().push(entry);
+            *occurrence += 1;
+        }
+    }
+    let without_position_in_block = |entry: &&HistoryEntry| HistoryEntry { ordinal: 0, ..(*entry).clone() };
+    let lines = versions_by_event.values().filter_map(|versions| {
+        let (entry, confirmed_by) = most_frequent(versions, without_position_in_block)?;
+        Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
+    });
+    lines.collect()
+}
+
 /// Merges the entries about pages and lost sources, which replicas record at slightly different times. Each
-/// entry comes with the index of its replica.
+/// entry comes with the index of its replica. Entries with the same text within [`MAX_LOCAL_SKEW`] are one
+/// event. Returns one line for each event, which is confirmed if `needed` replicas agree on its details.
 fn merge_local_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
     entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
     let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();

@@ -130,7 +130,8 @@ impl OperatorSession {
         }
     }
 
-    /// Waits for the heads that show a request's effect. They may come from a later epoch than the request.
+    /// Waits for the heads that show a request's effect. Each of `marks` names a shard and the lowest head
+    /// number that does. The heads may come from a later epoch than the request.
     async fn await_heads(
         &self,
         marks: &[HeadMark],
@@ -178,9 +179,9 @@ impl OperatorSession {
         // A request for all targets affects only those in the operator's scope, but a head lists all of them.
         let scope = root.operators().scope_of(self.key_id());
         let targets: Vec<_> = targets.into_iter().filter(|line| scope.covers(&line.target)).collect();
-        if scope.targets.is_some()
-            && matches!(signed.request.stopped_targets(), Some(TargetSelection::All(_)))
-        {
+        let is_scope_limited = scope.targets.is_some();
+        let stops_all = matches!(signed.request.stopped_targets(), Some(TargetSelection::All(_)));
+        if is_scope_limited && stops_all {
             progress.report(
                 ProgressLevel::Warning,
                 format_args!("only the targets in your scope were stopped: {scope}"),

@@ -61,14 +61,14 @@ impl PlanDescriber {
         let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
         let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);
         // These are the owners, other than that of `me`, who can still approve.
-        let others = owners
-            .filter(|owner| me.is_none_or(|me| me.owner != **owner) && !has_approved(owner))
-            .cloned()
-            .collect();
+        let is_my_owner = |owner: &str| me.is_some_and(|me| me.owner == owner);
+        let others = owners.filter(|owner| !is_my_owner(owner) && !has_approved(owner)).cloned().collect();
+
+        // Name the replicas that certified the plan, in the order of their indexes.
         let committee = cluster.roots.root_for_epoch(plan.epoch).map(|root| root.committee());
-        let signers: BTreeSet<_> =
+        let signer_indexes: BTreeSet<_> =
             certified.signers().iter().filter_map(|key| committee?.index_of_key_id(*key)).collect();
-        let signers = signers.iter().map(ToString::to_string).collect();
+        let signers = signer_indexes.iter().map(ToString::to_string).collect();
         Ok(PendingPlanEvent { digest: awaiting.plan, plan, awaits, others, signers, context })
     }
 }

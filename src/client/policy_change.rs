@@ -66,7 +66,8 @@ impl PolicyChange {
         Self::compare(file, served, cluster).await
     }
 
-    /// Returns how many policies and targets the change removes, each with the number in force.
+    /// Returns `[(removed policies, policies in force), (removed targets, targets in force)]`. The members of
+    /// patterns count as targets.
     #[must_use]
     pub fn count_removals(&self) -> [(usize, usize); 2] {
         let before = self.with_members.as_ref().unwrap_or(&self.in_force);
@@ -94,11 +95,10 @@ impl PolicyChange {
         needed > 0 || must_sign.contains(owner)
     }
 
-    /// Compares the file with the active policies, including the entries of removed targets that the file
-    /// adds again.
+    /// Returns the change that the file requests, with the digest that the replicas will compute for it.
     ///
-    /// The policy text that replicas serve omits removed targets, but the digests that identify a change
-    /// include them (FOLD-O17).
+    /// That digest covers targets that were removed earlier (FOLD-O17), which the served policy text omits.
+    /// So if the file adds targets, this fetches any removed ones with those names.
     async fn compare(
         file: PolicyFile,
         served: ServedPolicies,
@@ -118,8 +118,8 @@ impl PolicyChange {
         if added.is_empty() {
             return Ok(change);
         }
-        // Replicas of earlier releases do not support this query. A target with a new name can still be
-        // added.
+        // Replicas of earlier releases do not support this query. The digest is still right if none of the
+        // added targets existed before, so continue without the list.
         let Ok(removed) = replicas.client.fetch_removed_targets(&added, &replicas.root).await else {
             return Ok(Self { lacks_removed: true, ..change });
         };
@@ -220,8 +220,10 @@ impl PolicyChange {
                 statuses.get(name).is_some_and(|status| !status.record.disabled_by.is_empty())
             });
         }
-        Ok((!names.is_empty())
-            .then(|| format!("a new key enables the disabled proposer {}", names.join(", "))))
+        if names.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(format!("a new key enables the disabled proposer {}", names.join(", "))))
     }
 
     /// Returns a note if the cluster keeps relays or sources that the file does not mention.
@@ -266,7 +268,8 @@ impl PolicyChange {
             && self.genesis.policies_digest() == self.in_force.policies_digest()
             && self.times.is_none()
         {
-            return (of_narrower, 0);
+            let no_minimum = 0;
+            return (of_narrower, no_minimum);
         }
         (of_wider, self.served.status.owners_needed)
     }

@@ -151,7 +151,8 @@ impl ReplicaClient {
         Ok(heads)
     }
 
-    /// Fetches the newest `limit` plans of a target.
+    /// Fetches the newest `limit` plans of a target, oldest first. If some are missing, `unavailable` has the
+    /// reason.
     pub async fn fetch_plans(
         &self,
         target: &TargetId,
@@ -166,17 +167,18 @@ impl ReplicaClient {
                 history => history?,
             };
         plans.drain(..plans.len().saturating_sub(limit));
+
         // Each plan names its predecessor's digest, which reveals gaps whatever the replica reports. With
         // fewer plans than requested, the oldest must be the target's first plan, whose `prev` is zero.
-        let mut expected_prev = (plans.len() < limit).then_some(Digest::ZERO);
-        let mut is_complete = true;
+        let mut expected_prev = if plans.len() < limit { Some(Digest::ZERO) } else { None };
+        let mut has_gap = false;
         for envelope in &plans {
             let prev = self.parse_plan(envelope)?.prev;
-            is_complete &= expected_prev.is_none_or(|expected_prev| prev == expected_prev);
+            has_gap |= expected_prev.is_some_and(|expected| prev != expected);
             expected_prev = Some(Digest::of(envelope.unverified_body()));
         }
         let reason = || unavailable.unwrap_or_else(|| "the replica does not serve this data".to_owned());
-        Ok(PlanHistory { plans, unavailable: (!is_complete).then(reason) })
+        Ok(PlanHistory { plans, unavailable: has_gap.then(reason) })
     }
 
     /// Fetches pages from the newest plan back, until there are at least `limit` plans or no more.
@@ -264,15 +266,14 @@ impl ReplicaClient {
         let last_round = append_successors(&mut roots, Agreement::one_honest, ask).await;
         // The chain ends at the first successor that was not adopted. Only a 404 is a normal end, so report a
         // failed request or an invalid root.
-        for response in last_round.into_answers().flatten() {
+        if let Some(response) = last_round.into_answers().flatten().next() {
             let address = address(successor_path(roots.newest_root()));
-            let body = success_body(
-                address.clone(),
-                &response.map_err(ReplicaClientError::Http)?,
-                QUOTED_BODY_CHARS,
-            );
-            if let Some(Err(error)) = none_if_not_found(body)?.map(|next| roots.append_successor(&next)) {
-                return Err(RootChainError::Invalid { address, error });
+            let response = response.map_err(ReplicaClientError::Http)?;
+            let body = success_body(address.clone(), &response, QUOTED_BODY_CHARS);
+            if let Some(next_root) = none_if_not_found(body)? {
+                roots
+                    .append_successor(&next_root)
+                    .map_err(|error| RootChainError::Invalid { address, error })?;
             }
         }
         // Then walk back from the pinned root to epoch 1, as far as the replica has the roots.
@@ -298,13 +299,14 @@ impl ReplicaClient {
     pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ReplicaClientError> {
         let mut members = Vec::new();
         // Without patterns there are no members, so no page is fetched.
-        let mut next_query = (!signed.patterns().is_empty()).then(String::new);
+        let mut next_query = if signed.patterns().is_empty() { None } else { Some(String::new()) };
+        let error_prefix = "";
         // A faulty replica could serve pages forever, so stop at the limit and at an empty page.
         while members.len() <= MAX_INSTANCES
             && let Some(cursor) = next_query
         {
             let page: MembersPage =
-                self.fetch_json(&format!("/v1/members{cursor}"), MAX_SERIES_LIST_BYTES, "").await?;
+                self.fetch_json(&format!("/v1/members{cursor}"), MAX_SERIES_LIST_BYTES, error_prefix).await?;
             let count_before = members.len();
             members.extend(page.targets.iter().cloned());
             if members.len() == count_before {
@@ -375,6 +377,8 @@ impl ReplicaClient {
     }
 }
 
+/// Returns the body of a successful response. An error quotes the first `quoted_chars` characters of the
+/// body.
 fn success_body(
     address: String,
     answer: &HttpResponse,

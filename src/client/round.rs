@@ -88,7 +88,8 @@ impl<T: Send + 'static> Round<T> {
         Self::ask_some(requests.into_iter().map(Some))
     }
 
-    /// Like [`Self::ask`], but skips the replicas whose request is `None`. They still count as listed.
+    /// Runs one request for each replica concurrently. A replica whose request is `None` never answers, but
+    /// still counts towards the number of replicas.
     pub fn ask_some(
         requests: impl IntoIterator<Item = Option<impl Future<Output = T> + Send + 'static>>,
     ) -> Self {
@@ -184,17 +185,21 @@ impl<T> Round<T> {
         part: impl Fn(usize, &'a T) -> Option<V>,
     ) -> Tally<V> {
         let needed = agreement.needed(self.listed());
-        let replies = self.replies.iter().enumerate();
-        let (mut values, are_final): (Vec<V>, Vec<bool>) = replies
-            .filter_map(|(index, reply)| Some((part(index, reply.answer.as_ref()?)?, reply.is_final)))
-            .unzip();
+        let mut values = Vec::new();
+        // The positions in `values` of the answers that are not expected to change.
+        let mut final_positions = Vec::new();
+        for (index, reply) in self.replies.iter().enumerate() {
+            let Some(value) = reply.answer.as_ref().and_then(|answer| part(index, answer)) else { continue };
+            if reply.is_final {
+                final_positions.push(values.len());
+            }
+            values.push(value);
+        }
         if let Some((index, count)) = find_agreed(&values, needed) {
             return Tally::Agreed(values.swap_remove(index), count);
         }
-        let final_values = Vec::from_iter(
-            values.iter().zip(are_final).filter_map(|(value, is_final)| is_final.then_some(value)),
-        );
-        let largest_final_group = most_frequent(&final_values, |value| *value).map_or(0, |(_, count)| count);
+        let largest_final_group =
+            most_frequent(&final_positions, |position| &values[*position]).map_or(0, |(_, count)| count);
         // At best, every replica without a final answer joins the most frequent final value.
         let reachable = largest_final_group + self.listed() - self.final_count();
         if reachable < needed { Tally::Impossible } else { Tally::Open }

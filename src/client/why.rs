@@ -36,7 +36,8 @@ pub async fn fetch_all(
     let mut all = BTreeMap::new();
     let mut after = None;
     // Fetch only as many pages as an honest replica can have, because a faulty one could serve them forever.
-    for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
+    let max_pages = MAX_INSTANCES / MAX_ITEMS_PER_PAGE + 2;
+    for _ in 0..max_pages {
         let query =
             [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
         let page: WhyPage = fetch_page(&replica, "/v1/why", &query).await?;

@@ -138,10 +138,11 @@ async fn export_from(
     let mut plans = copy("plans", logged).await?;
     // The database may lag behind the head, so wait for it. One with gaps will never have every plan.
     for _ in 0..RETRIES {
-        if plans < logged && !has_gaps {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            plans = copy("plans", logged).await?;
+        if plans >= logged || has_gaps {
+            break;
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        plans = copy("plans", logged).await?;
     }
     if plans < logged && !has_gaps {
         return Err(ExportError::DatabaseBehind { url, plans, logged });
@@ -199,8 +200,10 @@ async fn copy_documents(
         let page =
             fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", cursor.clone())])
                 .await?;
-        // The range ends this loop at the limit.
-        for (document, _) in page.documents.iter().zip(count..limit) {
+        for document in &page.documents {
+            if count == limit {
+                break;
+            }
             // An agent may send an envelope with line breaks. Outside JSON strings they are only white space.
             writeln!(file, "{}", document.replace(['\n', '\r'], " ")).map_err(failed)?;
             count += 1;

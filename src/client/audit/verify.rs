@@ -105,13 +105,13 @@ pub fn verify_export(
 
     // Start with the agent and proposer keys in the policies. The requests add those used at other times.
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
-    let of_patterns = genesis.patterns().iter().map(|pattern| (pattern.stand_in_id(), vec![pattern.agent]));
-    let mut keys: AgentKeys = genesis
-        .targets
-        .iter()
-        .map(|target| (target.id.clone(), vec![target.agent]))
-        .chain(of_patterns)
-        .collect();
+    let mut keys = AgentKeys::new();
+    for target in &genesis.targets {
+        keys.insert(target.id.clone(), vec![target.agent]);
+    }
+    for pattern in genesis.patterns() {
+        keys.insert(pattern.stand_in_id(), vec![pattern.agent]);
+    }
     let mut proposers = genesis.governance;
     let mut proposals_of_unknown_keys = 0;
     let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
@@ -126,22 +126,8 @@ pub fn verify_export(
         Ok(verified?)
     })?;
 
-    let mut receipts_of_unknown_keys = 0;
-    let patterns = Vec::from_iter(
-        keys.iter().filter(|(id, _)| is_stand_in(id)).map(|(id, keys)| (display_name(id), keys)),
-    );
-    let receipts = for_each_line(&directory.join("receipts.jsonl"), |line| {
-        let target = claimed_target(line)?;
-        // The target may have been a member of a pattern, whose keys then count too.
-        let covering = patterns.iter().filter(|(name, _)| target.as_str().starts_with(prefix_of(name)));
-        let bound = keys.get(&target).into_iter().chain(covering.map(|(_, keys)| *keys)).flatten();
-        match VerifiedReceipt::verify_with_any_key(line, bound, cluster) {
-            // A key from the genesis that has since been replaced may appear nowhere in the export.
-            Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_))) => receipts_of_unknown_keys += 1,
-            verified => drop(verified?),
-        }
-        Ok(())
-    })?;
+    let ReceiptCounts { receipts, receipts_of_unknown_keys } =
+        verify_receipts(&directory.join("receipts.jsonl"), &keys, cluster)?;
     Ok(AuditReport {
         cluster,
         epoch,
@@ -154,6 +140,37 @@ pub fn verify_export(
         receipts_of_unknown_keys,
         proposals_of_unknown_keys,
     })
+}
+
+struct ReceiptCounts {
+    receipts: u64,
+    receipts_of_unknown_keys: u64,
+}
+
+/// Verifies each receipt in a file against the agent keys of its target, and counts the receipts. `keys`
+/// lists the keys of a pattern under the pattern's placeholder ID.
+fn verify_receipts(path: &Path, keys: &AgentKeys, cluster: Digest) -> Result<ReceiptCounts, VerifyError> {
+    let keys_by_pattern = Vec::from_iter(
+        keys.iter().filter(|(id, _)| is_stand_in(id)).map(|(id, keys)| (display_name(id), keys)),
+    );
+    let mut receipts_of_unknown_keys = 0;
+    let receipts = for_each_line(path, |line| {
+        let target = claimed_target(line)?;
+        let own_keys = keys.get(&target).into_iter().flatten();
+        // The target may have been a member of a pattern, whose keys then count too.
+        let pattern_keys = keys_by_pattern
+            .iter()
+            .filter(|(pattern, _)| target.as_str().starts_with(prefix_of(pattern)))
+            .flat_map(|(_, keys)| *keys);
+        match VerifiedReceipt::verify_with_any_key(line, own_keys.chain(pattern_keys), cluster) {
+            Ok(_) => {}
+            // A key from the genesis that has since been replaced may appear nowhere in the export.
+            Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_))) => receipts_of_unknown_keys += 1,
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    })?;
+    Ok(ReceiptCounts { receipts, receipts_of_unknown_keys })
 }
 
 /// Reads the chain of roots, and checks that the pinned root is one of them. That proves the others, because
@@ -172,7 +189,8 @@ fn read_roots(path: &Path, pinned: &VerifiedRoot) -> Result<Roots, VerifyError> 
     roots.filter(has_pinned).ok_or_else(|| VerifyError::OtherRoots(path.to_owned()))
 }
 
-/// Verifies a request against the root of its epoch, and collects the agent and proposer keys that it names.
+/// Verifies a request against each root, the newest first, until one accepts it. Adds the agent keys that it
+/// names to `keys`, and its proposers to `proposers`.
 fn verify_request(
     line: &[u8],
     roots: &Roots,
@@ -193,11 +211,16 @@ fn verify_request(
     let try_earlier_roots =
         |error| roots.earlier_roots().iter().find_map(|root| verify(root).ok()).ok_or(error);
     let request = verify(roots.newest_root()).or_else(try_earlier_roots)?;
+    collect_keys(&request.request().request, keys, proposers);
+    Ok(())
+}
 
+/// Adds the agent keys that a request binds to `keys`, and the proposers that it defines to `proposers`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other requests name no keys")]
+fn collect_keys(action: &OperatorAction, keys: &mut AgentKeys, proposers: &mut Governance) {
     let mut bind =
         |target: &TargetId, key: Option<PublicKey>| keys.entry(target.clone()).or_default().extend(key);
     let parse = |raw: &Digest| PublicKey::from_bytes(raw.as_bytes()).ok();
-    let action = &request.request().request;
     if let OperatorAction::ChangePolicies { policies, .. } = action
         && let Some(governance) = policies.governance()
     {
@@ -209,15 +232,17 @@ fn verify_request(
             bind(&pattern.stand_in_id(), Some(pattern.agent));
         }
     }
-    if let OperatorAction::BindAgent { target, ed25519, .. } = action {
-        bind(target, parse(ed25519));
-    } else if let OperatorAction::ChangeAgents { targets, bind: Some(raw), .. } = action {
-        let key = parse(raw);
-        targets.iter().for_each(|target| bind(target, key));
-    } else if let OperatorAction::ChangePolicies { targets: Some(change), .. } = action {
-        change.targets.iter().for_each(|target| bind(&target.id, Some(target.agent)));
+    match action {
+        OperatorAction::BindAgent { target, ed25519, .. } => bind(target, parse(ed25519)),
+        OperatorAction::ChangeAgents { targets, bind: Some(raw), .. } => {
+            let key = parse(raw);
+            targets.iter().for_each(|target| bind(target, key));
+        }
+        OperatorAction::ChangePolicies { targets: Some(change), .. } => {
+            change.targets.iter().for_each(|target| bind(&target.id, Some(target.agent)));
+        }
+        _ => {}
     }
-    Ok(())
 }
 
 fn is_proposal(line: &[u8]) -> bool {

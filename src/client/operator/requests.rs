@@ -67,14 +67,18 @@ pub(super) fn find_pending_motion(
     open: Vec<OpenMotion>,
     replicas: &[ReplicaSummary],
 ) -> Result<Option<OpenMotion>, ClientError> {
-    let open = open.into_iter().find(|open| open.motion == *motion);
-    if open.is_none()
-        && let Motion::Lift { replica } = motion
-        && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
-    {
-        return Err(ClientError::LiftCancelled(*replica));
+    if let Some(pending) = open.into_iter().find(|open| open.motion == *motion) {
+        return Ok(Some(pending));
     }
-    Ok(open)
+    if let Motion::Lift { replica } = motion {
+        // A lift that passes resets the replica's count of quarantines.
+        let is_still_on_record =
+            replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0);
+        if is_still_on_record {
+            return Err(ClientError::LiftCancelled(*replica));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -39,6 +39,9 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// emergency stop.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The delay before a request that the replicas refused for its epoch is sent again.
+const EPOCH_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
 impl OperatorSession {
     /// Signs the request, sends it to all replicas and waits until it is committed.
     pub async fn commit(
@@ -48,7 +51,8 @@ impl OperatorSession {
         self.commit_from(&mut self.replicas.root.clone(), request).await
     }
 
-    /// Like [`Self::commit`], and moves `root` on to the newest epoch that it finds.
+    /// Signs and sends the request, and returns it with its committed outcome. Updates `root` if a new epoch
+    /// starts meanwhile. The error is [`ClientError::OutcomeUnknown`] if the old epoch may have committed it.
     pub(super) async fn commit_from(
         &self,
         root: &mut VerifiedRoot,
@@ -61,9 +65,10 @@ impl OperatorSession {
         )
     }
 
-    /// Signs and sends the request until it has an outcome. It is signed again after a new epoch, a stale
-    /// counter or an expiry. Sets `may_be_committed` while the outcome of a copy from an earlier epoch is
-    /// unknown.
+    /// Signs and sends the request until it has an outcome, and returns both. It is signed again after a new
+    /// epoch, a stale counter (the key's request sequence number) or an expiry.
+    ///
+    /// Sets `may_be_committed` while the outcome of a copy from an earlier epoch is unknown.
     async fn commit_across_epochs(
         &self,
         root: &mut VerifiedRoot,
@@ -72,6 +77,9 @@ impl OperatorSession {
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
         let mut backoff = FIRST_BACKOFF;
+        // A counter that the user chose is never replaced, which rules out most retries.
+        let may_choose_counter = self.counter.is_none();
+        // The counter of the last refused attempt, or 0 before the first.
         let mut refused_counter = 0;
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter, root).await?;
@@ -83,9 +91,12 @@ impl OperatorSession {
                     *root = *next_root;
                     *may_be_committed = true;
                     // A second copy of a stop does no harm, and a stop must not wait.
-                    let is_repeatable = self.counter.is_none() && request.stopped_targets().is_some();
+                    let is_repeatable = may_choose_counter && request.stopped_targets().is_some();
                     // If the key has not reached this counter, the old epoch ended without the request.
-                    if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, root).await? {
+                    let is_safe_to_resend = is_repeatable
+                        || !client.has_used_counter(self.key_id(), signed.counter, root).await?;
+                    if is_safe_to_resend {
+                        // Only a repeated stop leaves the outcome of its first copy unknown.
                         *may_be_committed = is_repeatable;
                         progress.report(
                             ProgressLevel::Step,
@@ -99,27 +110,38 @@ impl OperatorSession {
                     outcome
                 }
             };
-            // A counter that the user chose (`self.counter`) is never replaced, which rules out every retry.
-            let is_retried = |error: &OperatorClientError| {
-                (self.retries_stale_counter(&request) && error.is_stale_counter_error())
-                    || (self.counter.is_none() && error.is_identical_request())
+            let error = match delivered {
+                Ok(committed) => return Ok((signed, committed)),
+                Err(error) => error,
             };
-            let why = match delivered {
-                Err(error) if is_retried(&error) && client.time_left() > backoff => {
-                    "another request was committed first; retrying with a higher counter (the key's request sequence number)"
-                }
-                Err(error)
-                    if error.is_expired() && self.counter.is_none() && client.time_left() > backoff =>
-                {
-                    "the agreed time has caught up after an outage; signing the request again"
-                }
-                delivered => return Ok((signed, delivered?)),
-            };
-            progress.report(ProgressLevel::Step, why);
-            // Concurrent requests have different digests, which provides the jitter.
-            tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
+            match self.retry_reason(&request, &error) {
+                Some(why) if client.time_left() > backoff => progress.report(ProgressLevel::Step, why),
+                Some(_) | None => return Err(error.into()),
+            }
+            // Concurrent requests have different digests, so the first byte is a random fraction of 256.
+            let jittered_backoff = backoff * u32::from(digest.as_bytes()[0]) / 256;
+            tokio::time::sleep(jittered_backoff).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
             refused_counter = signed.counter;
+        }
+    }
+
+    /// Returns the message for the user if the request should be signed again after this error, or else
+    /// `None`.
+    fn retry_reason(&self, request: &OperatorAction, error: &OperatorClientError) -> Option<&'static str> {
+        // A counter that the user chose is never replaced.
+        if self.counter.is_some() {
+            return None;
+        }
+        let lost_race = self.retries_stale_counter(request) && error.is_stale_counter_error();
+        if lost_race || error.is_identical_request() {
+            Some(
+                "another request was committed first; retrying with a higher counter (the key's request sequence number)",
+            )
+        } else if error.is_expired() {
+            Some("the agreed time has caught up after an outage; signing the request again")
+        } else {
+            None
         }
     }
 
@@ -147,6 +169,7 @@ impl OperatorSession {
         root: &VerifiedRoot,
     ) -> Result<CommittedRequest, OperatorClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
+        // If the cluster does not support this kind of stop, the caller sends a plain one.
         let has_fallback = matches!(signed.request, OperatorAction::StopWithDetails { .. });
         let digest = Digest::of(&signed.to_bytes());
         let mut print = progress.of_responses();
@@ -158,7 +181,9 @@ impl OperatorSession {
                     in_other_epoch += 1;
                     return;
                 }
-                other_refusals += usize::from(matches!(response, SubmitResponse::Refused(_)));
+                if matches!(response, SubmitResponse::Refused(_)) {
+                    other_refusals += 1;
+                }
                 // Do not alarm the user with a refusal that the caller handles by sending another request.
                 let falls_back = has_fallback
                     && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
@@ -171,13 +196,14 @@ impl OperatorSession {
             let delivered = client.deliver_request(envelope, digest, root, print_unless_retried).await;
             // Retry only if the epoch is the sole reason for refusal, or f + 1 replicas give it. One faulty
             // replica can then neither hide the others' reason, nor end the wait with a reason of its own.
-            let is_between_epochs = matches!(delivered, Err(OperatorClientError::Refused(_)))
-                && in_other_epoch > 0
-                && (other_refusals == 0 || in_other_epoch >= root.committee().size().weak_quorum());
+            let is_sole_reason = in_other_epoch > 0 && other_refusals == 0;
+            let is_confirmed_reason = in_other_epoch >= root.committee().size().weak_quorum();
+            let is_refused = matches!(delivered, Err(OperatorClientError::Refused(_)));
+            let is_between_epochs = is_refused && (is_sole_reason || is_confirmed_reason);
             if !is_between_epochs || client.time_left() <= MAX_BACKOFF {
                 return delivered;
             }
-            tokio::time::sleep(MAX_BACKOFF / 4).await;
+            tokio::time::sleep(EPOCH_RETRY_INTERVAL).await;
         }
     }
 

@@ -40,7 +40,8 @@ impl OperatorClient {
     }
 
     /// Polls `part` of each status until f + 1 replicas return the same conduct overview that `is_awaited`
-    /// accepts. Returns it with the statuses.
+    /// accepts. Returns it with the statuses. The overview is `None` under rules 1, which do not track
+    /// conduct.
     async fn fetch_conduct(
         &self,
         part: StatusPart,
@@ -54,9 +55,12 @@ impl OperatorClient {
         let mut agreed = None;
         while poll.next(&mut progress).await {
             let tally = poll.round.tally(agreement, |_, status| {
-                let overview = status.as_ref().ok()?.conduct.as_ref();
-                // Under rules 1 there is no overview, and replicas can agree on that too.
-                overview.is_none_or(&is_awaited).then_some(overview)
+                match &status.as_ref().ok()?.conduct {
+                    // This replica does not vote yet.
+                    Some(overview) if !is_awaited(overview) => None,
+                    // Replicas can also agree that there is no overview.
+                    overview => Some(overview.as_ref()),
+                }
             });
             if let Tally::Agreed(overview, _) = tally {
                 agreed = Some(overview.cloned());

@@ -94,7 +94,8 @@ impl OperatorClient {
                 return result;
             }
             let refusals = Vec::from_iter(responses.values().filter(|response| response.is_refusal()));
-            if round.listed() - refusals.len() < agreement.needed(round.listed()) {
+            let may_still_commit = round.listed() - refusals.len();
+            if may_still_commit < agreement.needed(round.listed()) {
                 return Err(OperatorClientError::Refused(error_messages(refusals)));
             }
         }
@@ -151,11 +152,13 @@ async fn deliver_to(
     replies: ReplySender<Delivery>,
 ) {
     loop {
-        let failure = match &body {
-            Some(body) => replica.post(routes::OPERATOR_REQUESTS, body.clone()).await.err(),
-            None => None,
+        let response = match &body {
+            Some(body) => match replica.post(routes::OPERATOR_REQUESTS, body.clone()).await {
+                Ok(_) => SubmitResponse::Taken,
+                Err(failure) => failure,
+            },
+            None => SubmitResponse::Taken,
         };
-        let response = failure.unwrap_or(SubmitResponse::Taken);
         let is_retried = response.is_retried();
         replies.send(Reply { answer: Some(Delivery::Submitted(response)), is_final: false }).await;
         if !is_retried {
@@ -168,7 +171,8 @@ async fn deliver_to(
     replies.send(Reply { answer, is_final: true }).await;
 }
 
-/// Long-polls one replica until it has an outcome for the request.
+/// Long-polls one replica until it has an outcome for the request. Returns a refusal if that outcome belongs
+/// to another operator who signed an identical request.
 async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Delivery {
     let RequestIdentity { digest, signer, operator } = identity;
     let limits = ResponseLimits { timeout: RESPONSE_LIMITS.timeout + LONG_POLL, ..RESPONSE_LIMITS };
@@ -189,10 +193,10 @@ async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Deliver
         }
         let outcome = response.and_then(|response| serde_json::from_slice(&response.body).ok());
         if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == *digest) {
-            // Without the filter, the outcome may be that of another operator who signed an identical
-            // request.
-            return if supports_signer_filter || operator.as_ref().is_none_or(|name| *name == outcome.operator)
-            {
+            // With the signer filter, the replica returns only this signer's outcome.
+            let is_own =
+                supports_signer_filter || operator.as_ref().is_none_or(|name| *name == outcome.operator);
+            return if is_own {
                 Delivery::Decided(outcome)
             } else {
                 Delivery::Submitted(SubmitResponse::Refused(IDENTICAL_REQUEST.to_owned()))
@@ -234,6 +238,8 @@ fn find_agreed_effect(
     let Tally::Agreed(took_effect, confirmed_by) = tally else { return None };
     let mut outcomes = round.answers().filter_map(Delivery::outcome);
     let one = outcomes.find(|reported| reported.outcome.took_effect() == took_effect)?;
+    // `OrderedBefore` without a height is the outcome that states nothing but whether the request took
+    // effect.
     let outcome = RequestEffect::OrderedBefore { took_effect };
     Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, confirmed_by))
 }

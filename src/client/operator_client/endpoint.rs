@@ -39,6 +39,7 @@ impl Endpoint {
         self.require_success(self.get_any_status(path, limits).await?)
     }
 
+    /// Sends a GET through the replica's circuit breaker, and returns the response whatever its HTTP status.
     pub(super) async fn get_any_status(
         &self,
         path: &str,

@@ -109,20 +109,20 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
+        // The root may need the signatures of a quorum of replicas before one queues it for consensus. The
+        // first pass collects them, and the second submits the signed root.
+        const MAX_PASSES: usize = 2;
         let mut responses = BTreeMap::new();
         let mut signed = root.clone();
         let mut is_queued = false;
-        // The root may need the signatures of a quorum of replicas before one queues it for consensus. The
-        // first pass collects them, and the second submits the signed root.
-        for _ in 0..2 {
+        for _ in 0..MAX_PASSES {
             for (index, replica) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
                 let response = match replica.post(route, body).await {
                     Ok(answer) => {
-                        let (is_queued_here, with_more_signatures) =
-                            parse_root_response(&answer, before, &signed);
-                        is_queued |= is_queued_here;
-                        signed = with_more_signatures.unwrap_or(signed);
+                        let parsed = parse_root_response(&answer, before, &signed);
+                        is_queued |= parsed.is_queued;
+                        signed = parsed.with_more_signatures.unwrap_or(signed);
                         SubmitResponse::Taken
                     }
                     Err(response) => response,
@@ -153,7 +153,17 @@ impl OperatorClient {
             });
         }
 
-        // The root is queued. Wait until the replicas serve it, which shows that its epoch has started.
+        let served_by = self.await_root_served(before, root).await;
+        served_by.ok_or(OperatorClientError::NotCommitted {
+            taken,
+            given: self.replica_count(),
+            said: errors,
+        })
+    }
+
+    /// Waits until the replicas serve `root`, the successor of `before`, which shows that its epoch has
+    /// started. Returns how many serve it, or `None` at the deadline.
+    async fn await_root_served(&self, before: &VerifiedRoot, root: &VerifiedRoot) -> Option<usize> {
         let given = self.replica_count();
         let is_root = |response: &&HttpResponse| {
             Envelope::from_json(&response.body)
@@ -163,17 +173,18 @@ impl OperatorClient {
             self.poll_path(&root_path(root.committee().epoch()), Resource::Immutable, RESPONSE_LIMITS);
         while poll.next(|_, _| {}).await {
             let served_by = poll.responses().filter(is_root).count();
-            // Replicas that have left the committee no longer respond, so the root may never reach a majority
-            // of the given replicas.
-            let all_reachable_serve_it =
-                poll.round.have_all_answered() && served_by + poll.pending_count() == given;
-            if served_by >= Agreement::Majority.needed(given)
-                || (all_reachable_serve_it && served_by >= Agreement::one_honest(before).needed(given))
-            {
-                return Ok(served_by);
+            if served_by >= Agreement::Majority.needed(given) {
+                return Some(served_by);
+            }
+            // Replicas that have left the committee no longer respond, so a majority may never be reached.
+            // Then f + 1 are enough, if all the others are unreachable.
+            let unreachable = poll.pending_count();
+            let all_reachable_serve_it = poll.round.have_all_answered() && served_by + unreachable == given;
+            if all_reachable_serve_it && served_by >= Agreement::one_honest(before).needed(given) {
+                return Some(served_by);
             }
         }
-        Err(OperatorClientError::NotCommitted { taken, given, said: errors })
+        None
     }
 
     /// Returns the active agents that do not support this rules version, merged from all replicas that
@@ -188,7 +199,12 @@ impl OperatorClient {
             Resource::Changing,
             RESPONSE_LIMITS,
         );
-        while !poll.round.have_all_answered() && poll.next(|_, _| {}).await {}
+        while !poll.round.have_all_answered() {
+            let is_before_deadline = poll.next(|_, _| {}).await;
+            if !is_before_deadline {
+                break;
+            }
+        }
         let reports: Vec<OutdatedAgents> =
             poll.responses().filter_map(|answer| serde_json::from_slice(&answer.body).ok()).collect();
         let targets: BTreeSet<&TargetId> = reports.iter().flat_map(|report| &report.targets).collect();
@@ -216,8 +232,11 @@ impl OperatorClient {
         let mut has_agent = BTreeMap::new();
         while poll.next(&mut progress).await {
             for line in poll.responses().flat_map(|status| &status.targets) {
-                *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
+                // `agent_asked_ms` is when the target's agent last polled this replica.
+                let has_polled_any = has_agent.entry(line.target.clone()).or_insert(false);
+                *has_polled_any |= line.agent_asked_ms.is_some();
             }
+            // Use the address that most peers report for each replica.
             for (index, address) in root.committee().replicas().zip(&mut addresses) {
                 let mut peers = Vec::from_iter(poll.responses().flat_map(|status| &status.peers));
                 peers.retain(|peer| peer.replica == index.to_string() && !peer.address.is_empty());
@@ -236,21 +255,23 @@ impl OperatorClient {
     }
 }
 
-/// Parses a replica's response to the submitted root `next`. Returns whether the replica queued the root for
-/// consensus. Also returns the replica's copy of the root, if that copy has more replica signatures than
-/// `next`.
-fn parse_root_response(
-    answer: &HttpResponse,
-    before: &VerifiedRoot,
-    next: &VerifiedRoot,
-) -> (bool, Option<VerifiedRoot>) {
+/// What a replica did with a submitted root.
+struct RootResponse {
+    /// Whether the replica queued the root for consensus.
+    is_queued: bool,
+    /// The replica's copy of the root, if it has more replica signatures than the submitted one.
+    with_more_signatures: Option<VerifiedRoot>,
+}
+
+/// Parses a replica's response to the submitted root `next`, the successor of `before`.
+fn parse_root_response(answer: &HttpResponse, before: &VerifiedRoot, next: &VerifiedRoot) -> RootResponse {
     #[derive(Deserialize)]
     struct SubmitRootResponse {
         status: String,
         envelope: Option<Envelope>,
     }
     let Ok(SubmitRootResponse { status, envelope }) = serde_json::from_slice(&answer.body) else {
-        return (false, None);
+        return RootResponse { is_queued: false, with_more_signatures: None };
     };
     let signed = envelope.and_then(|envelope| {
         VerifiedRoot::verify_successor(before.as_predecessor(), &envelope.to_json()).ok()
@@ -259,5 +280,7 @@ fn parse_root_response(
     let is_same_root = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
     // `accepted` means that the replica has only added its signature.
     let is_queued = status != "accepted";
-    (is_queued, signed.filter(|signed| is_same_root(signed) && signatures(signed) > signatures(next)))
+    let with_more_signatures =
+        signed.filter(|signed| is_same_root(signed) && signatures(signed) > signatures(next));
+    RootResponse { is_queued, with_more_signatures }
 }

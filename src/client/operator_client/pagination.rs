@@ -27,7 +27,7 @@ use quorate_api::{
 };
 use quorate_documents::{genesis::Genesis, policy::Target, root::VerifiedRoot};
 use quorate_runtime::http::client::ResponseLimits;
-use quorate_types::{Digest, PublicKey, TargetId};
+use quorate_types::{Digest, KeyId, PublicKey, TargetId};
 
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
@@ -89,16 +89,23 @@ impl OperatorClient {
         names: BTreeSet<TargetId>,
         root: &VerifiedRoot,
     ) -> Result<BTreeMap<TargetId, Vec<PublicKey>>, OperatorClientError> {
+        /// Names with the same keys share one request.
+        #[derive(PartialEq, Eq, PartialOrd, Ord)]
+        enum Group<'a> {
+            SameKeys(&'a [KeyId]),
+            UnknownKeys(TargetId),
+        }
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        // Thousands of targets usually have the same keys, which one request then fetches.
+        // The status has only the IDs of the keys. Thousands of targets usually have the same ones.
         let key_ids = self.fetch_agent_keys(root, |_, _| {}).await?;
         let mut groups: BTreeMap<_, Vec<TargetId>> = BTreeMap::new();
         for name in names {
-            // The group is `Ok` with the key IDs. A name without known keys forms a group of its own, as
-            // `Err`.
-            let group = key_ids.get(&name).ok_or_else(|| name.clone());
+            let group = match key_ids.get(&name) {
+                Some(ids) => Group::SameKeys(ids),
+                None => Group::UnknownKeys(name.clone()),
+            };
             groups.entry(group).or_default().push(name);
         }
         let mut bound = BTreeMap::new();
@@ -187,6 +194,7 @@ impl PageReader {
         parse_json(&self.replica, path, &body)
     }
 
+    /// Fetches the replica's status summary, with the targets that `part` selects.
     async fn fetch_status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
         let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", RESPONSE_LIMITS).await {
             // An earlier release has only the unpaged route.
@@ -220,6 +228,7 @@ impl PageReader {
         Ok(status)
     }
 
+    /// Fetches all pages of the items that await an operator's review.
     async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
         let mut items = Vec::new();
         let mut next_query = Some(String::new());
@@ -264,6 +273,8 @@ impl PageReader {
         Ok(members)
     }
 
+    /// Downloads the text of the policies in force page by page, and checks it against the last page's
+    /// digest.
     pub(super) async fn fetch_policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
         let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", RESPONSE_LIMITS).await {
             // An earlier release has only the unpaged route.
@@ -287,6 +298,7 @@ impl PageReader {
     }
 }
 
+/// Fetches and parses a JSON resource. Returns `None` if the replica responds with 404.
 async fn fetch_if_found<T: DeserializeOwned>(
     replica: Endpoint,
     path: String,

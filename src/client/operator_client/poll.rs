@@ -20,6 +20,7 @@ pub(super) enum Resource {
 }
 
 impl OperatorClient {
+    /// Starts polling `path` on every replica with GET requests, until the result is dropped.
     pub(super) fn poll_path(
         &self,
         path: &str,

@@ -144,17 +144,14 @@ impl OperatorClient {
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
         let awaiting_plans = |status: &StatusSnapshot| {
-            let awaiting =
-                status.targets.iter().filter_map(|TargetStatus { target, seq, plan, awaits, .. }| {
-                    awaits.clone().map(|awaits| AwaitingPlan {
-                        target: target.clone(),
-                        seq: *seq,
-                        plan: *plan,
-                        awaits,
-                    })
-                });
+            let mut awaiting = Vec::new();
+            for TargetStatus { target, seq, plan, awaits, .. } in &status.targets {
+                // `awaits` is set only while the target's newest plan lacks approvals.
+                if let Some(awaits) = awaits.clone() {
+                    awaiting.push(AwaitingPlan { target: target.clone(), seq: *seq, plan: *plan, awaits });
+                }
+            }
             // Replicas of earlier releases list targets in another order.
-            let mut awaiting: Vec<AwaitingPlan> = awaiting.collect();
             awaiting.sort_by(|one, other| one.target.cmp(&other.target));
             Some(awaiting)
         };
@@ -173,8 +170,8 @@ impl OperatorClient {
     ) -> Result<Certified<Plan>, OperatorClientError> {
         let AwaitingPlan { target, seq, plan, .. } = awaiting;
         // `after` is exclusive, so start from the preceding cycle.
-        let before = seq.number().saturating_sub(1);
-        let path = format!("/v1/plans?target={target}&after={before}");
+        let previous_cycle = seq.number().saturating_sub(1);
+        let path = format!("/v1/plans?target={target}&after={previous_cycle}");
         let mut poll = self.poll_path(&path, Resource::Changing, RESPONSE_LIMITS);
         while poll.next(|_, _| {}).await {
             let mut served = poll.responses().flat_map(|answer| parse_certified_plans(answer, roots));
@@ -257,16 +254,17 @@ impl OperatorClient {
         root: &VerifiedRoot,
     ) -> Result<Vec<Certified<Head>>, OperatorClientError> {
         let mut heads = Vec::new();
-        for mark in marks {
-            heads.extend(self.await_head(*mark, root, HeadPresence::Certain).await?);
-        }
         if marks.is_empty() {
+            // The number of shards is unknown, so stop at one without a head. Shard 0 always exists.
             for shard in 0..=u16::MAX {
-                let mark = HeadMark { shard: Shard::new(shard), number: HeadNumber::ZERO };
-                // The number of shards is unknown, so stop at one without a head. Shard 0 always exists.
+                let any_head = HeadMark { shard: Shard::new(shard), number: HeadNumber::ZERO };
                 let presence = if shard == 0 { HeadPresence::Certain } else { HeadPresence::Unknown };
-                let Some(head) = self.await_head(mark, root, presence).await? else { break };
+                let Some(head) = self.await_head(any_head, root, presence).await? else { break };
                 heads.push(head);
+            }
+        } else {
+            for mark in marks {
+                heads.extend(self.await_head(*mark, root, HeadPresence::Certain).await?);
             }
         }
         Ok(heads)

@@ -61,7 +61,9 @@ impl OperatorClient {
         });
         let agreement = Agreement::one_honest(root);
         let given = self.replica_count();
-        match poll.agree(agreement, progress, |is_suspended| is_suspended.then_some(())).await {
+        // Only a replica that reports the suspension counts towards the agreement.
+        let confirmation = |is_suspended: &bool| is_suspended.then_some(());
+        match poll.agree(agreement, progress, confirmation).await {
             Ok(((), confirmed_by)) => Ok(confirmed_by),
             Err(_) if poll.is_hopeless(agreement.needed(given)) => {
                 Err(OperatorClientError::Refused(poll.errors()))

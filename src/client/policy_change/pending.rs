@@ -36,7 +36,9 @@ impl PolicyChange {
 /// The size limit of a response with one request, which can have 3 MB before it is quoted.
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 
-/// Verifies the request in a response, and returns the policy file that it asks for.
+/// Verifies the pending request in a replica's response, and returns the policy file that it asks for.
+/// Returns `None` if the request is invalid, is not a policy change, or does not apply to the configuration
+/// `in_force`.
 fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis) -> Option<PolicyFile> {
     let PendingChange { request } = serde_json::from_slice(response).ok()?;
     // The request may have been signed in an earlier epoch, so try every root.
@@ -71,7 +73,7 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         .with_policies(&policies)
         .ok()?;
     wanted.check().ok()?;
-    // A file that does not mention them would leave the cluster's relays and sources as they are.
+    // `policy_text` omits empty lists, and a file that omits relays or sources leaves them as they are.
     let mut text = String::new();
     if wanted.relays.is_empty() {
         text += "relay = []\n";

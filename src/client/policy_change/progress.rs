@@ -43,7 +43,8 @@ impl PolicyChange {
         PolicyProgress::new(self, root)
     }
 
-    /// Signs the change, and returns how many signatures it still needs, without repeating the change itself.
+    /// Signs the change, and returns whether it is in force or which signatures it still needs. The result
+    /// omits the diff and the warnings. Fails with `Overtaken` if another change took effect first.
     pub async fn sign(self, session: &OperatorSession) -> Result<PolicyProgress, PolicyChangeError> {
         session.commit(self.build_request()).await.map_err(|error| {
             // The replicas could not list removed targets, so the request may wrongly add one of them as new.
@@ -82,6 +83,7 @@ impl PolicyProgress {
         let mut warnings = time_zone_warnings(&wanted.genesis.governance, wall_clock());
         warnings.extend(quorate_config::warnings_under_rules(&wanted.genesis));
         warnings.extend(wanted.cut_off_warning());
+        // This is the result if the file changes nothing. Otherwise it supplies the digest and the warnings.
         let when_in_force = Self {
             policies,
             in_force: true,
@@ -99,25 +101,28 @@ impl PolicyProgress {
         }
 
         let now = wall_clock();
+        // These are the unexpired signatures for this change.
         let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
         let signed_owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
-        let (mut must_sign, needed) = wanted.required_owners();
+        let (mut must_sign, min_owners) = wanted.required_owners();
         must_sign.retain(|owner| !signed_owners.contains(owner.as_str()));
-        let can_sign_policies =
-            |key| root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
-        let eligible =
-            root.operators().iter().filter(|(key, _)| can_sign_policies(*key)).map(|(_, operator)| operator);
-        // If only specific owners must sign, signatures from other owners do not count.
-        let counts_towards_change = |owner: &String| needed > 0 || must_sign.contains(owner);
-        let eligible = eligible
-            .filter(|one| counts_towards_change(&one.owner) && !signed_owners.contains(one.owner.as_str()));
-        let may_sign = eligible.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();
+
+        let mut may_sign = Vec::new();
+        for (key, operator) in root.operators().iter() {
+            let is_allowed =
+                root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
+            // Without a minimum number of owners, only the signatures of the mandatory ones count.
+            let would_count = min_owners > 0 || must_sign.contains(&operator.owner);
+            if is_allowed && would_count && !signed_owners.contains(operator.owner.as_str()) {
+                may_sign.push(format!("{} ({})", operator.name, operator.owner));
+            }
+        }
         Self {
             in_force: false,
             changes: Some(wanted.diff.clone()),
             coverage: wanted.coverage_report(),
             signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
-            owners_missing: needed.saturating_sub(signed_owners.len()).max(must_sign.len()),
+            owners_missing: min_owners.saturating_sub(signed_owners.len()).max(must_sign.len()),
             must_sign: must_sign.into_iter().collect(),
             may_sign,
             until_ms: signatures.map(|one| one.until_ms).min(),

@@ -78,6 +78,7 @@ impl RootFollower {
         let mut chain = roots.clone();
         let mut chain_urls = urls.clone();
         let ask = |newest: &VerifiedRoot| {
+            // Each successor is requested from the replicas of the root before it.
             if newest.committee().epoch() > known_epoch {
                 update_urls(client, newest, &mut chain_urls);
             }
@@ -101,7 +102,10 @@ impl RootFollower {
             let response = response.as_ref().ok()?;
             (response.status == StatusCode::UNAUTHORIZED).then(|| error_message(response))
         });
-        refusal.await.map_or(Ok(false), |why| Err(KeyRefused(why)))
+        match refusal.await {
+            Some(why) => Err(KeyRefused(why)),
+            None => Ok(false),
+        }
     }
 
     /// Continues the chain with the files `root-N.json` beside `pinned`, if the newest known committee is unreachable.
@@ -120,7 +124,7 @@ impl RootFollower {
                 break;
             }
         }
-        // A root that was not adopted may have pinned another key for the same address.
+        // `is_served` pins the TLS keys of the root that it probes, so restore those of the newest root.
         update_urls(&self.client, self.roots.newest_root(), &mut self.urls);
         has_adopted
     }
@@ -157,7 +161,9 @@ async fn is_served(client: &HttpClient, root: &VerifiedRoot) -> bool {
         async move { client.get(&address, ROOT_LIMITS).await }
     }));
     let served = round.agree(Agreement::one_honest(root), |response| {
-        Some(VerifiedRoot::verify_pinned(&response.as_ref().ok()?.body).ok()?.committee().root())
+        let body = &response.as_ref().ok()?.body;
+        let served_root = VerifiedRoot::verify_pinned(body).ok()?;
+        Some(served_root.committee().root())
     });
     served.await == Some(root.committee().root())
 }
