@@ -101,7 +101,7 @@ impl<T: QuorumDocument> Certified<T> {
         Self::verify_envelope(Envelope::from_json(envelope_bytes)?, committee)
     }
 
-    /// Verifies an envelope like [`Self::verify`], but accepts a document from any of these committees.
+    /// Returns the document in a JSON envelope, if a quorum of any one of these committees has certified it.
     ///
     /// # Errors
     /// Returns the [`CertificateError`] for the first committee if no committee matches.
@@ -132,7 +132,8 @@ impl<T: QuorumDocument> Certified<T> {
         Err(first_error.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
     }
 
-    /// Verifies an already decoded envelope like [`Self::verify`].
+    /// Returns the document in a decoded envelope, if a quorum of the committee has signed it, and it has
+    /// format version 1 and names that committee's cluster and epoch.
     pub fn verify_envelope(envelope: Envelope, committee: &Committee) -> Result<Self, CertificateError> {
         let keys = committee.iter().map(|(_, key)| key);
         let signed = envelope.verify(T::TYPE, keys, committee.size().quorum())?;

@@ -98,7 +98,8 @@ impl EngineErrorReport {
         // The signer may be any agent of a target that the report names.
         let keys: BTreeMap<KeyId, &PublicKey> =
             report.errors.keys().filter_map(&agents).flatten().map(|key| (key.id(), key)).collect();
-        let signed = envelope.verify(ENGINE_ERRORS_TYPE, keys.into_values(), 1)?;
+        let signatures_needed = 1;
+        let signed = envelope.verify(ENGINE_ERRORS_TYPE, keys.into_values(), signatures_needed)?;
         let [signer] = signed.signers[..] else {
             return Err(ReceiptError::Signatures(signed.signers.len()));
         };

@@ -88,10 +88,10 @@ impl fmt::Display for Interval {
         if self.low == self.high {
             return write!(f, "{}", self.low);
         }
-        // A bucket starts one billionth above its exclusive lower bound, so a value that ends in such a
-        // billionth is taken to be one. Display the bound itself.
+        // A histogram bucket's exclusive lower bound is stored as that bound plus 0.000000001. So if the last
+        // three of the nine decimals are 001, display the bound itself.
         let is_exclusive = self.low.as_nanos().rem_euclid(1_000) == 1;
-        let low = self.low.minus(Quantity::from_nanos(is_exclusive.into()));
+        let low = if is_exclusive { self.low.minus(Quantity::from_nanos(1)) } else { self.low };
         match (self.is_unbounded_below(), self.is_unbounded_above()) {
             (false, false) => write!(f, "{low}..{}", self.high),
             (false, true) if is_exclusive => write!(f, "more than {low}"),

@@ -97,7 +97,8 @@ impl BorshSerialize for Genesis {
         let Self { rules, parameters, targets, sources, .. } = self;
         (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)?;
         // Relays and governance exist only from rules 3 on. Earlier encodings end here.
-        if rules.authenticates_by_key() {
+        let has_relays_and_governance = rules.authenticates_by_key();
+        if has_relays_and_governance {
             BorshSerialize::serialize(&(&self.relays, &self.governance), writer)
         } else {
             Ok(())
@@ -111,7 +112,8 @@ impl BorshDeserialize for Genesis {
         let (parameters, targets, sources) = BorshDeserialize::deserialize_reader(&mut reader)?;
         let policies = Vec::deserialize_reader(&mut reader)?;
         // Relays and governance are encoded only from rules 3 on.
-        let (relays, governance) = if rules.authenticates_by_key() {
+        let has_relays_and_governance = rules.authenticates_by_key();
+        let (relays, governance) = if has_relays_and_governance {
             BorshDeserialize::deserialize_reader(&mut reader)?
         } else {
             Default::default()
@@ -408,19 +410,25 @@ impl Parameters {
         let grace = millis / 5;
         let settle = millis * 3 / 10;
         let three_windows = millis * 3;
-        let min_deadline = grace + settle + 2 * millis;
+        let two_windows = millis * 2;
+        let min_deadline = grace + settle + two_windows;
+        let min_activation_limit = 10_000; // 10 s
+        // `Ord::max` is not available in a `const fn`.
+        let deadline = if three_windows > min_deadline { three_windows } else { min_deadline };
+        let activation_limit =
+            if two_windows > min_activation_limit { two_windows } else { min_activation_limit };
         Self {
             window,
             grace: Millis::new(grace),
             settle: Millis::new(settle),
-            deadline: Millis::new(if three_windows > min_deadline { three_windows } else { min_deadline }),
-            activation_limit: Millis::new(if 2 * millis > 10_000 { 2 * millis } else { 10_000 }),
+            deadline: Millis::new(deadline),
+            activation_limit: Millis::new(activation_limit),
             head_slot: window,
             stale_after: Millis::new(three_windows),
             longest_hold: Millis::new(millis * 9),
             series_limit: 10_000,
             checkpoint_interval: CHECKPOINT_INTERVAL,
-            changing_milli: 1000,
+            changing_milli: 1000, // All targets may change at once.
         }
     }
 

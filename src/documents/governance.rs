@@ -252,7 +252,8 @@ impl Governance {
         if !self.patterns.is_empty() && !rules.has_patterns() {
             return Some("`[[pattern]]` needs rules 4: see docs/upgrade.md");
         }
-        if !self.pages.is_empty() && !rules.counts_failures_in_a_row() {
+        let supports_pages = rules.counts_failures_in_a_row(); // Rules 4 introduced both.
+        if !self.pages.is_empty() && !supports_pages {
             return Some("`page` needs rules 4: see docs/upgrade.md");
         }
         if !self.pause_caps.is_empty() && !rules.caps_pauses() {
@@ -264,6 +265,8 @@ impl Governance {
         None
     }
 
+    /// Validates `ha_labels`, the labels that are dropped from remote write. First checks that `rules`
+    /// support this and every other governance setting.
     fn check_ha_labels(&self, rules: Rules) -> Result<(), &'static str> {
         let is_reserved = |label: &String| ["__name__", "job", "instance", "le"].contains(&label.as_str());
         if let Some(why) = self.unsupported_setting(rules) {
@@ -288,7 +291,8 @@ impl Governance {
         policies: &[Policy],
         keys: impl Iterator<Item = Digest>,
     ) -> Result<(), GovernanceError> {
-        // `ha_labels` is a key of the `[cycle]` table.
+        // An error names a table and an entry in it, which is empty for a table that occurs only once.
+        // `ha_labels` is a key of `[cycle]`.
         self.check_ha_labels(rules).map_err(|why| error("cycle", "", why))?;
         if !rules.accepts_proposals() && !self.is_default() {
             let why = "they need rules 3: see docs/upgrade.md";
@@ -397,8 +401,10 @@ impl Governance {
                 "`page` needs a symptom, which a goal, a capacity model or a calendar does not have",
             ));
         }
-        for (name, milli) in &self.pause_caps {
-            if !(1..=1000).contains(milli) || !find(name).is_some_and(|policy| policy.has_pause_cap(rules)) {
+        for (name, thousandths) in &self.pause_caps {
+            let is_fraction = (1..=1000).contains(thousandths);
+            let suits_policy = find(name).is_some_and(|policy| policy.has_pause_cap(rules));
+            if !is_fraction || !suits_policy {
                 return Err(error(
                     "policy",
                     name,

@@ -124,7 +124,9 @@ impl ObjectList {
         if list.v != 1 || !list.is_within_limits() {
             return Err(malformed("an object list must have format version 1, and few and short reasons"));
         }
-        let signed = envelope.verify(OBJECT_LIST_TYPE, agents(&list.pattern).into_iter().flatten(), 1)?;
+        // Exactly one agent of the list's pattern must have signed. An unknown pattern has no keys.
+        let pattern_keys = agents(&list.pattern).into_iter().flatten();
+        let signed = envelope.verify(OBJECT_LIST_TYPE, pattern_keys, 1)?;
         let [signer] = signed.signers[..] else {
             return Err(ReceiptError::Signatures(signed.signers.len()));
         };

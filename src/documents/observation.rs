@@ -235,20 +235,23 @@ pub enum UnconfirmedSources {
 }
 
 impl UnconfirmedSources {
-    /// Encodes `sources` in a form that fits into a report header. `named` holds all sources that the genesis
-    /// and its policies name.
+    /// Encodes `sources` in the most precise form that fits into a report header: a list of names, else a
+    /// bitmap with one bit for each of `named` (all sources that the genesis names), else "any source".
     #[must_use]
     pub fn from_sources(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
         if fits_in_header(&sources) {
             return Self::Of(sources);
         }
         // The bitmap needs rules 3, and must itself fit into the header.
-        if !rules.partial_values_are_bounds() || named.len() > 8 * MAX_SOURCE_BITMAP_BYTES {
+        let rules_allow_bitmap = rules.partial_values_are_bounds();
+        if !rules_allow_bitmap || named.len() > 8 * MAX_SOURCE_BITMAP_BYTES {
             return Self::Anybody;
         }
         let mut bits = vec![0; named.len().div_ceil(8)];
         for (index, source) in named.iter().enumerate() {
-            bits[index / 8] |= u8::from(sources.contains(*source)) << (index % 8);
+            if sources.contains(*source) {
+                bits[index / 8] |= 1 << (index % 8);
+            }
         }
         Self::Marked { named: Digest::of_value(named), bits }
     }
@@ -259,9 +262,11 @@ impl UnconfirmedSources {
     pub fn resolve_bitmap(&self, named: &BTreeSet<&SourceId>) -> Self {
         match self {
             Self::Marked { named: digest, bits } if *digest == Digest::of_value(named) => {
-                // A bitmap that is too short leaves the remaining sources unconfirmed.
-                let is_marked =
-                    |index: usize| bits.get(index / 8).is_none_or(|byte| byte >> (index % 8) & 1 == 1);
+                let is_marked = |index: usize| match bits.get(index / 8) {
+                    Some(byte) => byte & (1 << (index % 8)) != 0,
+                    // A bitmap that is too short leaves the remaining sources unconfirmed.
+                    None => true,
+                };
                 let marked = named.iter().enumerate().filter(|(index, _)| is_marked(*index));
                 Self::Of(marked.map(|(_, source)| (*source).clone()).collect())
             }
@@ -288,6 +293,7 @@ impl MissedSources {
     /// by `quorate plan explain -o jsonl`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
+        // `named` and `unnamed` are sources whose samples were missed. Those of `unheard` may be in flight.
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
         let unheard = match &self.unheard {
             UnconfirmedSources::Nobody => Vec::new(),
@@ -349,8 +355,9 @@ impl MissedSamples {
                     UnconfirmedSources::Nobody | UnconfirmedSources::Anybody => true,
                     UnconfirmedSources::Of(unheard) => fits_in_header(unheard),
                     UnconfirmedSources::Marked { bits, .. } => {
-                        // A bitmap needs rules 3, and takes the space of both lists of names.
-                        rules.partial_values_are_bounds()
+                        let rules_allow_bitmap = rules.partial_values_are_bounds();
+                        // A bitmap takes the space of both lists of names, so the other list must be empty.
+                        rules_allow_bitmap
                             && sources.named.is_empty()
                             && bits.len() <= MAX_SOURCE_BITMAP_BYTES
                     }

@@ -107,7 +107,8 @@ impl Pattern {
         object_target_id(self.base(), name)
     }
 
-    /// Returns the member for the object with this name in the engine, which was first found in `state`.
+    /// Returns the target for an object that the engine lists. `name` has the parts of its name, such as a
+    /// namespace and a workload, and `state` is the state in which it was first found.
     pub fn member(&self, name: &[String], state: DesiredState) -> Result<Target, MemberError> {
         let kind = match (&self.pool, state) {
             // The state must suit the pattern: a size for pools, and running or paused for switches.
@@ -120,10 +121,14 @@ impl Pattern {
         let member = self.build_target(self.target_id(name), name, kind);
         // An agent may pass a part to a program or put it into a path. Only the last one may contain a slash.
         let is_unsafe = |part: &String| part.starts_with('-') || part == "." || part == "..";
-        if name.len() != self.objects.labels().len()
+        let has_all_parts = name.len() == self.objects.labels().len();
+        let has_early_slash = name.iter().rev().skip(1).any(|part| part.contains('/'));
+        // IDs of this form are reserved for the placeholders of patterns.
+        let is_reserved = is_stand_in(&member.id);
+        if !has_all_parts
             || name.iter().any(is_unsafe)
-            || name.iter().rev().skip(1).any(|part| part.contains('/'))
-            || is_stand_in(&member.id)
+            || has_early_slash
+            || is_reserved
             || check_member_labels(&member).is_err()
         {
             return Err(MemberError::Name);
@@ -167,12 +172,14 @@ impl Pattern {
             "`target` and `except` may contain only a-z A-Z 0-9 . _ - / : *, and at most 16 exceptions may have a `*`"
         })?;
         let is_prefix_and_star = self.name().strip_suffix('*').is_some_and(|prefix| !prefix.contains('*'));
+        // The base is the first two segments, such as `airflow/dag`.
         let has_kind_segment = self
             .base()
             .split_once('/')
             .is_some_and(|(first, kind)| !first.is_empty() && kind == self.objects.segment());
         let allowed_members = 1..=u32::try_from(MAX_INSTANCES).unwrap_or(u32::MAX);
-        let rules = [
+        // Each entry is a condition that must hold, and the error if it does not.
+        let requirements = [
             (
                 is_prefix_and_star && has_kind_segment && self.name().len() <= MAX_NAME_BYTES,
                 "`target` must be a fixed start of at most 99 characters and one `*`, such as \"airflow/dag/team_*\"",
@@ -195,7 +202,7 @@ impl Pattern {
             (self.cooldown <= PLAN_HISTORY_RETENTION, "cooldown must be at most 1 hour"),
             (!self.owner.is_empty(), "the pattern has no owner"),
         ];
-        match rules.into_iter().find(|(holds, _)| !holds) {
+        match requirements.into_iter().find(|(holds, _)| !holds) {
             Some((_, why)) => Err(why),
             None => Ok(()),
         }

@@ -67,13 +67,16 @@ impl Genesis {
     pub fn readings_for_policy(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let additional_count = |policy: &Policy| policy.condition.additional_indicators().len();
         // All main readings come first. The additional ones follow in policy order.
-        let mut start = self.policies.len();
+        let mut first_additional = self.policies.len();
         for (declared, indices) in self.declarations().take_while(|(_, indices)| indices.start < policy) {
+            // All instances of a template have the same number of readings. Skip those before `policy`.
             let earlier_instances = indices.end.min(policy) - indices.start;
-            start += additional_count(declared) * earlier_instances;
+            first_additional += additional_count(declared) * earlier_instances;
         }
-        let count = self.policies.get(policy).map_or(0, additional_count);
-        let indices = std::iter::once(policy).chain(start..start + count);
+        let own_count = self.policies.get(policy).map_or(0, additional_count);
+        let main = policy;
+        let additional = first_additional..first_additional + own_count;
+        let indices = std::iter::once(main).chain(additional);
         indices.map(|index| readings.get(index).copied().unwrap_or(IndicatorReading::Unknown)).collect()
     }
 }

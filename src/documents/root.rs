@@ -134,11 +134,12 @@ impl Root {
         self.sign_with(None, earlier, key.public(), |message| Ok(key.sign(message)))?
     }
 
-    /// Signs like [`Self::sign`] or, if `before` is given, like [`Self::sign_as_successor`]. `sign` returns the
-    /// signature of the key `public`, and is called only if that key may sign.
+    /// Returns an envelope of this root with the signature of the owner key `public`, and the others from an
+    /// `earlier` envelope. `before` is the preceding root, whose owners may sign too, or `None` for a first
+    /// root. `sign` makes the signature, and is called only if that key may sign.
     ///
     /// # Errors
-    /// The outer error is that of those functions, and the inner one that of `sign`.
+    /// The outer error means that the root, the key or `earlier` is invalid. The inner one is that of `sign`.
     pub fn sign_with<E>(
         &self,
         before: Option<PredecessorRoot<'_>>,

@@ -91,7 +91,8 @@ impl VerifiedStateReport {
         // The signer may be any agent of a target that the report names.
         let keys: BTreeMap<KeyId, &PublicKey> =
             report.targets.keys().filter_map(agents).flatten().map(|key| (key.id(), key)).collect();
-        let signed = envelope.verify(STATE_REPORT_TYPE, keys.into_values(), 1)?;
+        let signatures_needed = 1;
+        let signed = envelope.verify(STATE_REPORT_TYPE, keys.into_values(), signatures_needed)?;
         let [signer] = signed.signers[..] else {
             return Err(ReceiptError::Signatures(signed.signers.len()));
         };

@@ -58,15 +58,15 @@ impl PolicyLimit {
 }
 
 impl ChangingTargets {
-    /// Creates the set from the indices of the changing targets.
+    /// Creates the set from the indices of the targets that have a change in flight. Also counts the targets
+    /// that each `changing_at_once` limit is a fraction of: those of each group, overall and per template.
     pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
         // A policy that names one target puts its limit on that target (PLAN-44).
         let mut named_limits: BTreeMap<usize, Vec<PolicyLimit>> = BTreeMap::new();
         for (policy, _) in genesis.declarations().filter(|(policy, _)| !policy.acts_on_each_target()) {
-            if let Some(limit) = PolicyLimit::of(policy, genesis)
-                && let Some(index) =
-                    policy.action.as_ref().and_then(|action| genesis.target_index(&action.target))
-            {
+            let Some(limit) = PolicyLimit::of(policy, genesis) else { continue };
+            let Some(action) = &policy.action else { continue };
+            if let Some(index) = genesis.target_index(&action.target) {
                 named_limits.entry(index).or_default().push(limit);
             }
         }
@@ -110,13 +110,21 @@ impl ChangingTargets {
         if !has_changed {
             return;
         }
-        let templates = genesis.templates().iter().zip(&mut self.by_template);
-        let covering =
-            templates.filter(|(template, _)| covers(template, index, genesis)).map(|(_, counts)| counts);
-        for counts in covering.chain([&mut self.by_group]) {
-            let changing = &mut counts[self.groups[index]].changing;
-            *changing = if is_changing { *changing + 1 } else { *changing - 1 };
+        // A group is either the listed targets or the members of one pattern.
+        let group = self.groups[index];
+        let update = |counts: &mut Counts| {
+            if is_changing {
+                counts.changing += 1;
+            } else {
+                counts.changing -= 1;
+            }
+        };
+        for (template, counts_by_group) in genesis.templates().iter().zip(&mut self.by_template) {
+            if covers(template, index, genesis) {
+                update(&mut counts_by_group[group]);
+            }
         }
+        update(&mut self.by_group[group]);
     }
 
     /// Checks whether a plan by `policy` for the target at index `position` would exceed a `changing_at_once`
@@ -132,20 +140,22 @@ impl ChangingTargets {
             genesis.template_for_policy(policy).filter(|template| template.policy.acts_on_each_target());
         let template_index =
             template.and_then(|own| genesis.templates().iter().position(|other| other.places == own.places));
-        // A template's limit is a fraction of its own targets. Any other policy's is a fraction of the whole
-        // group.
-        let counts = template_index
+        // The policy's own limit is a fraction of its template's targets, or else of all targets. Either way,
+        // only those in this target's group count: the listed targets, or the members of its pattern.
+        let counts_by_group = template_index
             .and_then(|template_index| self.by_template.get(template_index))
             .unwrap_or(&self.by_group);
-        let milli = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
-        let policy_allowance = milli.map(|milli| counts[self.group(position)].allowance(milli));
+        let own_thousandths = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
+        let own_allowance =
+            own_thousandths.map(|milli| counts_by_group[self.group(position)].allowance(milli));
+
+        // The limits of the cluster, the pattern and every policy that acts on this target apply as well.
         let is_proposal = false;
         let target_allowances =
             self.target_limits(genesis, position, is_proposal).map(|(counts, milli)| counts.allowance(milli));
-        self.exceeded_allowance(
-            self.group_allowances(genesis, position).chain(policy_allowance).chain(target_allowances),
-            position,
-        )
+        let allowances =
+            self.group_allowances(genesis, position).chain(own_allowance).chain(target_allowances);
+        self.exceeded_allowance(allowances, position)
     }
 
     /// Like [`Self::exceeded_concurrency_limit`], for a plan that has no policy.
@@ -186,6 +196,8 @@ impl ChangingTargets {
         is_proposal: bool,
     ) -> impl Iterator<Item = (Counts, u32)> {
         let group = self.group(position);
+        // A template's limit counts its own targets in this group. That of a policy that names the target
+        // counts the whole group: the listed targets, or the members of one pattern.
         let of_templates =
             genesis.templates().iter().zip(&self.by_template).filter_map(move |(template, counts)| {
                 if !template.policy.acts_on_each_target() {
@@ -200,7 +212,9 @@ impl ChangingTargets {
         binding.map(|(counts, limit)| (counts, limit.milli))
     }
 
-    /// Returns the tightest allowance that other changing targets have used up: their number, and the limit.
+    /// Checks the target at `position` against `allowances`, each of which is the number of changing targets
+    /// in a set and its limit. If other targets have reached a limit, returns their number and the lowest
+    /// such limit.
     fn exceeded_allowance(
         &self,
         allowances: impl Iterator<Item = Allowance>,

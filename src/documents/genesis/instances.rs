@@ -27,7 +27,8 @@ pub struct TemplateInstanceIndex {
 }
 
 impl TemplateInstanceIndex {
-    /// Builds the lookup tables for target names, without any templates.
+    /// Builds two lookup tables from a target's name to its index: `by_name` for binary search, and `hints`,
+    /// a hash table in which a collision overwrites the earlier entry. The result has no templates.
     fn for_targets(targets: &[Target]) -> Self {
         let mut by_name: Vec<usize> = (0..targets.len()).collect();
         by_name.sort_by_key(|index| &targets[*index].id);
@@ -228,15 +229,15 @@ impl Genesis {
     #[must_use]
     pub fn target_index(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
-        // Try the hash table first, then the sorted index. Search the list itself only if that index does not
-        // cover it.
+        // `hints` is a hash table that ignores collisions, so its entry must be checked.
         let hint = self.instances.hints.get(self.instances.hint_slot(id)).map(|hint| *hint as usize);
-        let index = if let Some(hint) = hint
-            && self.targets.get(hint).is_some_and(|target| target.id == *id)
-        {
-            hint
-        } else if by_name.len() == self.targets.len() {
-            by_name[by_name.binary_search_by_key(&id, |index| &self.targets[*index].id).ok()?]
+        let is_correct = |hint: &usize| self.targets.get(*hint).is_some_and(|target| target.id == *id);
+        let has_sorted_index = by_name.len() == self.targets.len();
+        let index = if let Some(index) = hint.filter(is_correct) {
+            index
+        } else if has_sorted_index {
+            let rank = by_name.binary_search_by_key(&id, |index| &self.targets[*index].id).ok()?;
+            by_name[rank]
         } else {
             let sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
             // Targets that were added later are appended, so the list may be unsorted.

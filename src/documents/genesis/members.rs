@@ -118,8 +118,9 @@ impl Genesis {
         })
     }
 
-    /// Returns an example of the instances that each template could get for each pattern. Each is a copy of
-    /// the template, whose action names a stand-in for the members if it acts on them.
+    /// Returns one example instance for each pattern and each template that covers it, so that members can be
+    /// validated before they exist. If the template acts on its members, the action names a placeholder
+    /// target.
     pub(crate) fn future_instances(&self) -> Vec<Policy> {
         let mut instances = Vec::new();
         for pattern in self.patterns() {
@@ -195,8 +196,8 @@ impl Genesis {
         if self.members(pattern.name()).count() > pattern.max_members as usize {
             return Err(refuse(pattern, "it has more members than its `max_members`".to_owned()));
         }
-        // An agent's key controls the members, so they must not be able to change a target outside the
-        // pattern.
+        // An agent decides which members exist. So a template that covers them must not act on a fixed
+        // target, which the agent could then influence, unless that target only notifies people.
         for template in self.templates_for(pattern).filter(|template| !template.acts_on_each_target()) {
             let shared = template.action.as_ref().and_then(|action| self.target(&action.target));
             if let Some(shared) = shared.filter(|target| target.kind != TargetKind::Notice) {
@@ -207,7 +208,8 @@ impl Genesis {
                 return Err(refuse(pattern, why));
             }
         }
-        self.check_fits_templates(&pattern.stand_in()).map_err(|misfit| refuse(pattern, misfit.to_string()))
+        let example_member = pattern.stand_in();
+        self.check_fits_templates(&example_member).map_err(|misfit| refuse(pattern, misfit.to_string()))
     }
 
     /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). The error names

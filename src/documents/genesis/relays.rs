@@ -45,14 +45,15 @@ impl Genesis {
             return Err(GenesisError::TooMany { what: "relays", got: self.relays.len(), most: MAX_RELAYS });
         }
         let mut keys = BTreeSet::new();
-        let mut previous = "";
+        // Every valid name sorts after the empty one.
+        let mut previous_name = "";
         for RegisteredRelay { name, ed25519, sources } in &self.relays {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
             let why = if !self.rules.authenticates_by_key() {
                 "relays with keys need rules 3: see docs/upgrade.md".to_owned()
             } else if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_plain) {
                 format!("the name must be 1 to {MAX_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @")
-            } else if name.as_str() <= std::mem::replace(&mut previous, name.as_str()) {
+            } else if name.as_str() <= previous_name {
                 "the name appears twice, or the list is not sorted".to_owned()
             } else if let Err(error) = PublicKey::from_bytes(ed25519.as_bytes()) {
                 error.to_string()
@@ -63,6 +64,8 @@ impl Genesis {
             } else if let Some(source) = sources.iter().find(|source| self.source_owner(source).is_none()) {
                 format!("source {source} has no owner to sign for it; add it as a `[[source]]`")
             } else {
+                // This relay is valid.
+                previous_name = name;
                 continue;
             };
             return Err(GenesisError::Relay { name: name.clone(), why });

@@ -26,7 +26,8 @@ pub struct SizeBounds<'a> {
 }
 
 impl Policy {
-    /// Returns the bound that the policy sets during its calendar, if it is such a policy.
+    /// Returns the `min` or `max` that the policy sets during its calendar, if it is such a policy. A `min`
+    /// is stored as a fixed size that may only raise the target, and a `max` as one that may only lower it.
     #[doc(hidden)]
     #[must_use]
     pub fn calendar_bound(&self) -> Option<CalendarBound> {
@@ -78,6 +79,7 @@ impl Genesis {
         } else {
             action.target == *target
         };
+        // A policy can have two schedules: its calendar condition, and `during` or `outside` in its action.
         let condition = declared.calendar_condition();
         let mut schedules = condition.iter().chain(self.governance.schedule_for(&declared.name));
         // A plan of higher risk needs approvals.

@@ -102,13 +102,13 @@ impl ZoneOffsets {
             .map(UnixMillis::as_millis)
             .collect();
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte);
-        let is_valid = (1..=64).contains(&self.name.len())
-            && self.name.bytes().all(is_plain)
-            && (self.name != "UTC" || *self == Self::utc())
-            && times.len() > 1
-            && times.is_sorted_by(|earlier, later| earlier < later)
-            && times.iter().all(|time| time % MINUTE == 0 && time / MINUTE <= LATEST_MINUTE)
+        let is_name_valid = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_plain);
+        let redefines_utc = self.name == "UTC" && *self != Self::utc();
+        let are_times_valid = times.is_sorted_by(|earlier, later| earlier < later)
+            && times.iter().all(|time| time % MINUTE == 0 && time / MINUTE <= LATEST_MINUTE);
+        let are_offsets_valid = !self.offsets.is_empty()
             && self.offsets.iter().all(|(_, offset)| offset.unsigned_abs() < MINUTES_PER_DAY);
+        let is_valid = is_name_valid && !redefines_utc && are_times_valid && are_offsets_valid;
         if is_valid { Ok(()) } else { Err(CalendarError::ZoneOffsets(self.name.clone())) }
     }
 }
@@ -116,18 +116,20 @@ impl ZoneOffsets {
 impl WeeklyPeriod {
     /// Returns whether the period contains this minute of local time, counted from 1970.
     fn contains(self, local_minute: u64) -> bool {
-        // Monday is 0, and 1 January 1970 was a Thursday (3). Adding another week keeps the sum from going
-        // negative.
-        let weekday = |days_ago: u64| (local_minute / DAY + 10 - days_ago) % 7;
-        let started_days_ago = |days_ago: u64| (self.days >> weekday(days_ago)) & 1 == 1;
+        // Weekdays count from Monday as 0, and 1 January 1970 was a Thursday.
+        const THURSDAY: u64 = 3;
+        let today = (local_minute / DAY + THURSDAY) % 7;
+        let yesterday = if today == 0 { 6 } else { today - 1 };
+        // `days` has one bit for each weekday on which the period starts.
+        let starts_on = |weekday: u64| self.days & (1 << weekday) != 0;
         let minute = local_minute % DAY;
         let from = u64::from(self.from);
         let to = u64::from(self.to);
         if from < to {
-            started_days_ago(0) && (from..to).contains(&minute)
+            starts_on(today) && (from..to).contains(&minute)
         } else {
             // The period crosses midnight, so it may have started today or yesterday.
-            (started_days_ago(0) && minute >= from) || (started_days_ago(1) && minute < to)
+            (starts_on(today) && minute >= from) || (starts_on(yesterday) && minute < to)
         }
     }
 }
@@ -142,7 +144,8 @@ impl Calendar {
             // them all. With weekly periods, the result stays unknown.
             let is_near_a_period =
                 self.once.iter().any(|&(from, to)| from <= minute + DAY && minute < to.saturating_add(DAY));
-            return (self.weekly.is_empty() && !is_near_a_period).then_some(false);
+            let is_certainly_outside = self.weekly.is_empty() && !is_near_a_period;
+            return if is_certainly_outside { Some(false) } else { None };
         };
         let local = minute.saturating_add_signed(offset.into());
         Some(
@@ -151,38 +154,56 @@ impl Calendar {
         )
     }
 
-    /// Returns the first time at most `within` after `time` at which [`Self::contains`] has another result.
+    /// Returns the next time after `time` at which the calendar starts, ends, or becomes known or unknown.
+    /// Returns `None` if that does not happen `within` this duration.
     #[must_use]
     pub fn next_change(&self, time: UnixMillis, within: Millis) -> Option<UnixMillis> {
         let current_result = self.contains(time);
         let last_minute = time.plus(within).as_millis() / MINUTE;
-        let edges =
-            std::iter::successors(Some(time.as_millis() / MINUTE), |minute| Some(self.next_edge(*minute)));
-        let mut times = edges
-            .skip(1)
-            .take_while(|minute| *minute <= last_minute)
-            .map(|minute| UnixMillis::new(minute * MINUTE));
-        times.find(|later| self.contains(*later) != current_result)
+        let mut minute = time.as_millis() / MINUTE;
+        loop {
+            minute = self.next_edge(minute);
+            if minute > last_minute {
+                return None;
+            }
+            let candidate = UnixMillis::new(minute * MINUTE);
+            if self.contains(candidate) != current_result {
+                return Some(candidate);
+            }
+        }
     }
 
-    /// Returns the next minute, at most a day later, at which the result of [`Self::contains`] may change.
-    fn next_edge(&self, minute: u64) -> u64 {
-        let offset = self.zone.offset_at(UnixMillis::new(minute.saturating_mul(MINUTE)));
+    /// Returns the next minute at which the zone's offset changes, or a period may start or end. It is at
+    /// most a day after `utc_minute`. Both count minutes since 1970 in UTC.
+    fn next_edge(&self, utc_minute: u64) -> u64 {
+        let offset = self.zone.offset_at(UnixMillis::new(utc_minute.saturating_mul(MINUTE)));
+        let local_minute = utc_minute.saturating_add_signed(offset.unwrap_or(0).into());
         // Without a known offset, `contains` widens each one-off period by a day on both sides.
-        let (local, margin) =
-            offset.map_or((minute, DAY), |offset| (minute.saturating_add_signed(offset.into()), 0));
+        let margin_minutes = if offset.is_some() { 0 } else { DAY };
+
+        let mut wait_minutes = DAY;
+        // `edge` and `now` are minutes on the same scale.
+        let mut consider = |edge: u64, now: u64| {
+            if edge > now {
+                wait_minutes = wait_minutes.min(edge - now);
+            }
+        };
         let zone_changes = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
-        // Each wait is the number of minutes until an offset changes, or a period starts or ends.
-        let zone_waits = zone_changes.map(|time| time.as_millis().div_ceil(MINUTE).saturating_sub(minute));
-        let weekly_waits = self
-            .weekly
-            .iter()
-            .flat_map(|period| [period.from, period.to])
-            .map(|edge| (u64::from(edge) + DAY - local % DAY) % DAY);
-        let once_edges =
-            self.once.iter().flat_map(|(from, to)| [from.saturating_sub(margin), to.saturating_add(margin)]);
-        let waits = zone_waits.chain(weekly_waits).chain(once_edges.map(|edge| edge.saturating_sub(local)));
-        minute + waits.filter(|wait| *wait > 0).fold(DAY, u64::min)
+        for change in zone_changes {
+            consider(change.as_millis().div_ceil(MINUTE), utc_minute);
+        }
+        let minute_of_day = local_minute % DAY;
+        for time_of_day in self.weekly.iter().flat_map(|period| [period.from, period.to]) {
+            let today = u64::from(time_of_day) % DAY; // 24:00 is 00:00.
+            let tomorrow = today + DAY;
+            consider(today, minute_of_day);
+            consider(tomorrow, minute_of_day);
+        }
+        for (from, to) in &self.once {
+            consider(from.saturating_sub(margin_minutes), local_minute);
+            consider(to.saturating_add(margin_minutes), local_minute);
+        }
+        utc_minute + wait_minutes
     }
 
     /// Returns the time at which the zone's offsets run out, if the calendar has periods after that.

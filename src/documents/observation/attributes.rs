@@ -72,6 +72,8 @@ struct SortedAttributes {
 /// Compares two encoded lists of attributes without decoding them. Returns `None` if it reaches the end of a
 /// list or a value other than text before it finds a difference. The caller then compares the decoded lists.
 fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
+    // Skip the number of attributes. Each attribute is a name, a tag byte and a value, and each text is
+    // prefixed with its length.
     let one = one.get(LENGTH_BYTES..)?;
     let other = other.get(LENGTH_BYTES..)?;
     // Find the common prefix eight bytes at a time. A text that ends within it needs no comparison.
@@ -79,21 +81,25 @@ fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
     let (other_words, _) = other.as_chunks::<8>();
     let words = one_words.iter().zip(other_words);
     let equal_bytes = 8 * words.take_while(|(one, other)| one == other).count();
-    let mut at = 0;
-    // Names and values alternate, and each value starts with a tag byte.
-    for is_name in [true, false].into_iter().cycle() {
-        let text = text_at(one, at)?;
-        let end = at + LENGTH_BYTES + text.len();
-        if end > equal_bytes && text != text_at(other, at)? {
-            return Some(text.cmp(text_at(other, at)?));
+    let mut name_start = 0;
+    loop {
+        let name = text_at(one, name_start)?;
+        let name_end = name_start + LENGTH_BYTES + name.len();
+        if name_end > equal_bytes && name != text_at(other, name_start)? {
+            return Some(name.cmp(text_at(other, name_start)?));
         }
         // Only text values can be compared in their encoded form.
-        if is_name && [one, other].iter().any(|bytes| bytes.get(end) != Some(&TEXT_TAG)) {
-            break;
+        if one.get(name_end) != Some(&TEXT_TAG) || other.get(name_end) != Some(&TEXT_TAG) {
+            return None;
         }
-        at = end + usize::from(is_name);
+        let value_start = name_end + 1;
+        let value = text_at(one, value_start)?;
+        let value_end = value_start + LENGTH_BYTES + value.len();
+        if value_end > equal_bytes && value != text_at(other, value_start)? {
+            return Some(value.cmp(text_at(other, value_start)?));
+        }
+        name_start = value_end;
     }
-    None
 }
 
 fn text_at(bytes: &[u8], at: usize) -> Option<&[u8]> {

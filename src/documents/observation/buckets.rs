@@ -179,8 +179,8 @@ impl Buckets {
         !self.ranges.0.is_empty() || self.extremes.is_some()
     }
 
-    /// Converts the histogram to the form that rules 1 and 2 use: drops the minimum and maximum, and rounds
-    /// explicit bounds to exponential buckets as [`Self::approximate_from_bounds`] does.
+    /// Returns the histogram in the form that rules 1 and 2 use: without the minimum and maximum, and with
+    /// the count of each explicit bucket moved into the exponential bucket that contains its bound.
     #[must_use]
     pub fn round_to_exponential(&self) -> Self {
         let exponential = Self { ranges: ExplicitBuckets::EMPTY, extremes: None, ..self.clone() };
@@ -188,12 +188,15 @@ impl Buckets {
         for ((lower, upper), count) in &self.ranges.0 {
             // Count each value at its bucket's upper bound, or at the lower bound for the last, open bucket.
             let bound = if *upper == BucketBound::INFINITY { lower.to_f64() } else { upper.to_f64() };
-            match bucket_index_of(bound.abs(), bound < 0.0) {
-                // A bucket without any finite bound cannot be placed.
-                _ if bound.is_infinite() => {}
+            // A bucket without any finite bound cannot be placed.
+            if bound.is_infinite() {
+                continue;
+            }
+            let is_negative = bound < 0.0;
+            match bucket_index_of(bound.abs(), is_negative) {
                 // The bound is effectively zero.
                 None => explicit.zero = explicit.zero.saturating_add(*count),
-                Some(index) if bound < 0.0 => explicit.negative.push((index, *count)),
+                Some(index) if is_negative => explicit.negative.push((index, *count)),
                 Some(index) => explicit.positive.push((index, *count)),
             }
         }
@@ -316,20 +319,23 @@ impl Buckets {
             high: UNBOUNDED_SENTINEL,
             count: outside_buckets,
         });
-        let rank =
-            ((in_buckets + u128::from(outside_buckets)) * u128::from(thousandths)).div_ceil(1_000).max(1);
+        let total = in_buckets + u128::from(outside_buckets);
+        // The quantile is the value at this position in ascending order, counted from 1.
+        let rank = (total * u128::from(thousandths)).div_ceil(1_000).max(1);
         // Returns the quantile if every value were at the same end of its bucket.
-        let mut at_rank = |end: fn(&BucketInterval) -> Quantity| {
+        let mut quantile_at = |end: fn(&BucketInterval) -> Quantity| {
             intervals.sort_by_key(end);
-            let mut passed = 0;
-            let reaches = |interval: &&BucketInterval| {
-                passed += u128::from(interval.count);
-                passed >= rank
-            };
-            intervals.iter().find(reaches).map(end)
+            let mut values_so_far = 0;
+            for interval in &intervals {
+                values_so_far += u128::from(interval.count);
+                if values_so_far >= rank {
+                    return Some(end(interval));
+                }
+            }
+            None
         };
-        let lowest = at_rank(|interval| interval.low);
-        let highest = at_rank(|interval| interval.high);
+        let lowest = quantile_at(|interval| interval.low);
+        let highest = quantile_at(|interval| interval.high);
         lowest.zip(highest)
     }
 
@@ -338,16 +344,18 @@ impl Buckets {
     fn intervals(&self) -> Vec<BucketInterval> {
         // Lower bounds are exclusive, so the closed interval starts one step above them.
         let step = Quantity::from_nanos(1);
-        let edge = |index: i32, offset| bucket_boundary(i64::from(index) + offset, self.scale);
+        // These are the smallest and the largest magnitude of an exponential bucket.
+        let inner_edge = |index: i32| bucket_boundary(i64::from(index), self.scale);
+        let outer_edge = |index: i32| bucket_boundary(i64::from(index) + 1, self.scale);
         let negated = |quantity| Quantity::ZERO.minus(quantity);
         let negative = self.negative.iter().map(|&(index, count)| BucketInterval {
-            low: negated(edge(index, 1)),
-            high: negated(edge(index, 0)),
+            low: negated(outer_edge(index)),
+            high: negated(inner_edge(index)),
             count,
         });
         let positive = self.positive.iter().map(|&(index, count)| BucketInterval {
-            low: edge(index, 0).plus(step),
-            high: edge(index, 1),
+            low: inner_edge(index).plus(step),
+            high: outer_edge(index),
             count,
         });
         let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
@@ -378,27 +386,37 @@ impl Buckets {
     /// quantile. Returns `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
-        // These rules know only exponential buckets.
+        // These rules have no explicit bounds, minimum or maximum, so round a histogram that has any.
         if self.is_exact() {
             return self.round_to_exponential().quantile(thousandths);
         }
         let sides = self.negative.iter().chain(&self.positive).map(|(_, count)| u128::from(*count));
         let total = sides.sum::<u128>() + u128::from(self.zero);
-        let rank = (total * u128::from(thousandths)).div_ceil(1_000).clamp(1, total.max(1));
-        // Walk the buckets from the lowest value upwards until their counts reach the rank.
-        let mut passed = 0;
-        let mut reaches = |count: u64| {
-            passed += u128::from(count);
-            passed >= rank
-        };
-        if let Some((index, _)) = self.negative.iter().rev().find(|(_, count)| reaches(*count)) {
-            return Some(Quantity::ZERO.minus(bucket_boundary(i64::from(*index), self.scale)));
+        if total == 0 {
+            return None;
         }
-        if reaches(self.zero) {
-            return (total > 0).then_some(Quantity::ZERO);
+        // The quantile is the value at this position in ascending order, counted from 1.
+        let rank = (total * u128::from(thousandths)).div_ceil(1_000).clamp(1, total);
+
+        // Negative buckets are indexed by magnitude, so the lowest values are in the last one.
+        let mut values_so_far = 0;
+        for &(index, count) in self.negative.iter().rev() {
+            values_so_far += u128::from(count);
+            if values_so_far >= rank {
+                return Some(Quantity::ZERO.minus(bucket_boundary(i64::from(index), self.scale)));
+            }
         }
-        let (index, _) = self.positive.iter().find(|(_, count)| reaches(*count))?;
-        Some(bucket_boundary(i64::from(*index) + 1, self.scale))
+        values_so_far += u128::from(self.zero);
+        if values_so_far >= rank {
+            return Some(Quantity::ZERO);
+        }
+        for &(index, count) in &self.positive {
+            values_so_far += u128::from(count);
+            if values_so_far >= rank {
+                return Some(bucket_boundary(i64::from(index) + 1, self.scale));
+            }
+        }
+        None
     }
 
     /// Checks the invariants of a decoded histogram: a valid scale, and a bounded number of sorted, non-empty
@@ -490,10 +508,12 @@ fn merge_buckets(
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return all,
         };
-        let one = if order.is_le() { left.next() } else { None };
-        let other = if order.is_ge() { right.next() } else { None };
-        let count = join(one.map_or(0, |(_, count)| *count), other.map_or(0, |(_, count)| *count));
-        if let Some((index, _)) = one.or(other)
+        // Take the lower index, from both sides if they have it. A side without that index counts as 0.
+        let from_left = if order.is_le() { left.next() } else { None };
+        let from_right = if order.is_ge() { right.next() } else { None };
+        let count_of = |bucket: Option<&ExponentialBucket>| bucket.map_or(0, |(_, count)| *count);
+        let count = join(count_of(from_left), count_of(from_right));
+        if let Some((index, _)) = from_left.or(from_right)
             && count > 0
         {
             all.push((*index, count));
@@ -513,7 +533,8 @@ fn bucket_boundary(index: i64, scale: i8) -> Quantity {
         if scale >= 0 { (index >> scale, index & ((1 << scale) - 1)) } else { (index << -scale, 0) };
     let mut value = power_of_two(exponent);
     let mut root = 2.0_f64;
-    // Each bit of the fraction contributes one repeated square root of 2.
+    // From the top, the bits of the fraction are worth 1/2, 1/4 and so on. A set bit multiplies the value by
+    // 2^(1/2), 2^(1/4) and so on, and each of these is the square root of the one before.
     for bit in (0..scale).rev() {
         root = root.sqrt();
         if fraction >> bit & 1 == 1 {
@@ -551,9 +572,12 @@ static BOUNDARIES_FROM_ONE_TO_TWO: LazyLock<Vec<f64>> = LazyLock::new(|| {
 /// For a positive value, this is the bucket with the smallest upper bound that is at least `size`. For a
 /// negative value, it is the bucket with the largest lower bound that is at most `size`.
 fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
-    const F64_FRACTION_MASK: u64 = (1 << 52) - 1;
+    // Split `size` into `mantissa * 2^exponent`, from its IEEE 754 bits.
+    const FRACTION_BITS: u32 = 52;
+    const FRACTION_MASK: u64 = (1 << FRACTION_BITS) - 1;
+    const EXPONENT_BIAS: i64 = 1_023;
     let bits = size.to_bits();
-    let exponent = i64::try_from(bits >> 52).unwrap_or(0) - 1_023;
+    let exponent = i64::try_from(bits >> FRACTION_BITS).unwrap_or(0) - EXPONENT_BIAS;
     if exponent < *REPRESENTABLE_EXPONENTS.start() {
         return None;
     }
@@ -561,15 +585,18 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     if exponent > *REPRESENTABLE_EXPONENTS.end() {
         return i32::try_from((REPRESENTABLE_EXPONENTS.end() + 1) << APPROXIMATION_SCALE).ok();
     }
-    // Replacing the exponent with 0 (biased: 1,023) gives the mantissa, from 1 to 2.
-    let mantissa = f64::from_bits(bits & F64_FRACTION_MASK | 1_023 << 52);
+    // The fraction with the exponent bits of 1.0 is the mantissa, from 1 to 2.
+    let mantissa = f64::from_bits((bits & FRACTION_MASK) | 1.0_f64.to_bits());
     // Count the boundaries below the mantissa. For a negative value, include one that equals it.
     let steps = if negative {
         BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step <= mantissa)
     } else {
         BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step < mantissa)
     };
-    i32::try_from((exponent << APPROXIMATION_SCALE) + i64::try_from(steps).ok()? - 1).ok()
+    // Each power of two has 2^scale buckets, and the bucket starts at the last boundary that was counted.
+    let first_index_of_power = exponent << APPROXIMATION_SCALE;
+    let index_within_power = i64::try_from(steps).ok()? - 1;
+    i32::try_from(first_index_of_power + index_within_power).ok()
 }
 
 #[cfg(test)]

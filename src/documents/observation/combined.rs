@@ -195,17 +195,17 @@ impl IncreaseAge {
         exponent.map_or(Self::UNKNOWN, |exponent| Self(exact + exponent - exact_exponent))
     }
 
-    /// Returns the largest number of windows that this age stands for, if it is known.
+    /// Decodes the age into an upper bound in windows, or `None` if it is unknown. Codes 0 to 15 are exact,
+    /// and each further code doubles the bound: 16, 32, 64 and so on.
     #[must_use]
     pub fn windows(self) -> Option<u64> {
-        let (exact, exact_exponent) = Self::EXACT;
-        match self.0.checked_sub(exact) {
-            None => Some(self.0.into()),
-            Some(doublings) => {
-                let exponent = doublings + exact_exponent;
-                (exponent <= Self::MAX_EXPONENT).then(|| 1 << exponent)
-            }
+        let Self(code) = self;
+        let (exact_codes, first_exponent) = Self::EXACT;
+        if code < exact_codes {
+            return Some(code.into());
         }
+        let exponent = code - exact_codes + first_exponent;
+        (exponent <= Self::MAX_EXPONENT).then(|| 1 << exponent)
     }
 }
 
@@ -252,14 +252,18 @@ impl CombinedSeries {
     /// Returns whether the window's samples alone determine the series' last value or increase.
     #[must_use]
     pub fn is_exact(&self) -> bool {
-        self.freshness == Freshness::Sampled
-            && match &self.value {
-                CombinedValue::Level(CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, .. }) => {
-                    *fall == Quantity::ZERO && *rise == Quantity::ZERO
-                }
-                CombinedValue::Level(_) | CombinedValue::Unchanged => true,
-                CombinedValue::Growth(growth) => !growth.has_undated_increase(),
+        if self.freshness != Freshness::Sampled {
+            return false;
+        }
+        match &self.value {
+            // `fall` and `rise` are how far the sum would change without its overdue or replaced senders.
+            CombinedValue::Level(CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, .. }) => {
+                *fall == Quantity::ZERO && *rise == Quantity::ZERO
             }
+            CombinedValue::Level(_) | CombinedValue::Unchanged => true,
+            // An undated increase may have happened in an earlier window.
+            CombinedValue::Growth(growth) => !growth.has_undated_increase(),
+        }
     }
 }
 

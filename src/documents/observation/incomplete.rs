@@ -19,9 +19,11 @@ impl IncompleteSeries {
         }
     }
 
-    /// Returns whether the list covers the selector as a whole. The caller matches [`Self::series`].
+    /// Returns whether this list marks the selector as incomplete through its source, its metric, or the
+    /// selector itself. The individual [`Self::series`] are not considered.
     #[must_use]
     pub fn covers(&self, selector: &Selector) -> bool {
+        // These are the sources for which the metric is incomplete. An entry of `None` affects every source.
         let of_metric = self.metrics.get(&selector.name);
         // A selector without a source may match any of them, so every entry affects it.
         let covers_source = match &selector.source {

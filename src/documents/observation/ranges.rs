@@ -98,6 +98,7 @@ impl ExplicitBuckets {
     /// Merges adjacent ranges until at most `most` are left.
     pub(super) fn limit_ranges(mut self, most: usize) -> Self {
         let join = |pair: &[(BucketRange, u64)]| {
+            // With an odd number of ranges, the last one has no partner and stays as it is.
             let ((lower, upper), count) = pair[0];
             let Some(&((_, next_upper), next_count)) = pair.get(1) else { return pair[0] };
             ((lower, upper.max(next_upper)), count.saturating_add(next_count))

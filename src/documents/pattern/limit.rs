@@ -27,7 +27,8 @@ pub struct PoolLimits {
 }
 
 impl SizeLimit {
-    /// Evaluates the limit for a target with this initial value, rounding down.
+    /// Evaluates the limit for a target with this initial value, rounding down. Returns `None` if a formula
+    /// has no value, or one that does not fit into a `u32`.
     #[must_use]
     pub fn evaluate(&self, initial: u32) -> Option<u32> {
         let formula = match self {
@@ -35,8 +36,10 @@ impl SizeLimit {
             Self::Formula(formula) => formula,
         };
         let input = ValueRange::from_exact_value(Quantity::from_u64(initial.into()));
-        // The formula is stored as `FORMULA == initial`, so its value is the third from the end.
-        let values = formula.evaluate(&[Some(input)], |_| None);
+        // An expression must be a condition, so the formula is stored as `FORMULA == initial`. Evaluation
+        // returns the value of every step in postfix order.
+        let no_findings = |_: &str| None;
+        let values = formula.evaluate(&[Some(input)], no_findings);
         let [.., StepValue::Number(limit), _initial, _comparison] = values[..] else { return None };
         u32::try_from(limit.upper_bound().as_nanos().div_euclid(Quantity::ONE.as_nanos())).ok()
     }

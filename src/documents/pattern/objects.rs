@@ -102,21 +102,22 @@ pub fn object_target_id(base: &str, name: &[String]) -> TargetId {
     sanitized_id(&format!("{base}/{}", name.join("/")))
 }
 
-/// Returns the target's name for a text that has an object's name as its engine spells it. Any other text stays as it is.
+/// Converts a name as its engine spells it, such as `airflow/dag/my dag`, to the valid ID of its target. In
+/// `POLICY@TARGET`, the target part is converted. Any other text is returned as it is.
 #[doc(hidden)]
 #[must_use]
 pub fn resolve_target_name(text: &str) -> String {
-    match text.split_once('@') {
-        // It names a policy's instance.
-        Some((policy, target)) if !policy.contains('/') => {
-            format!("{policy}@{}", resolve_target_name(target))
-        }
-        // Only an object's name that is not a valid ID needs sanitizing. A glob stays as it is.
-        Some(_) | None if names_objects(text) && !text.contains('*') && TargetId::new(text).is_err() => {
-            sanitized_id(text).to_string()
-        }
-        Some(_) | None => text.to_owned(),
+    // An `@` after a slash is taken to be part of an object's name.
+    if let Some((policy, target)) = text.split_once('@')
+        && !policy.contains('/')
+    {
+        return format!("{policy}@{}", resolve_target_name(target));
     }
+    let is_glob = text.contains('*');
+    if names_objects(text) && !is_glob && TargetId::new(text).is_err() {
+        return sanitized_id(text).to_string();
+    }
+    text.to_owned()
 }
 
 /// Like [`resolve_target_name`], but also for a pattern. That may then match more, so it must not grant anything.

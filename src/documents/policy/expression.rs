@@ -160,6 +160,7 @@ impl Expression {
 
         // Type-check the steps on a stack, which holds the index and the result type of each pending operand.
         let mut operands: Vec<(usize, ValueType)> = Vec::new();
+        // Series are numbered in order of first use, so the next new one must have this index.
         let mut series_read = 0;
         for (at, step) in self.steps.iter().enumerate() {
             if let ExpressionStep::Input(input) = step {
@@ -264,13 +265,13 @@ impl Expression {
     /// Rejects comparisons that are always true or always false, and divisions by a constant zero.
     fn check_constants(&self) -> Result<(), ExpressionError> {
         // The range of all possible series values. With larger bounds, adding two values could overflow.
-        let anything = ValueRange::from_endpoints(
-            Quantity::from_nanos(-(10_i128.pow(37))),
-            Quantity::from_nanos(10_i128.pow(37)),
-        );
+        let max_nanos = 10_i128.pow(37);
+        let anything =
+            ValueRange::from_endpoints(Quantity::from_nanos(-max_nanos), Quantity::from_nanos(max_nanos));
         let inputs = vec![Some(anything); self.names.len()];
-        // Each `found()` may be true or false.
-        let values = self.evaluate(&inputs, |_| Some(Truth::Some));
+        // A `Truth` is for how many of the possible values a condition holds: `Every`, `Some` or `None`.
+        let true_or_false = Truth::Some;
+        let values = self.evaluate(&inputs, |_policy| Some(true_or_false));
         for (at, (step, value)) in self.steps.iter().zip(&values).enumerate() {
             let why = match (step, value) {
                 (ExpressionStep::Compare(_), StepValue::Condition(Truth::Every)) => {
@@ -376,6 +377,7 @@ impl ExpressionStep {
             let (text, precedence) = operands[operand];
             if *precedence < least { format!("({text})") } else { text.clone() }
         };
+        // In both closures, `precedence` is the operator's own, and `tighter` is the next higher one.
         let joined = |sign: &str, precedence: OperatorPrecedence, tighter: OperatorPrecedence| {
             let operands: Vec<String> =
                 (0..operands.len()).map(|operand| operand_text(operand, tighter)).collect();

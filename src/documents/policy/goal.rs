@@ -165,8 +165,8 @@ impl Policy {
         }
     }
 
-    /// Returns the policies that engage and release the brake of this policy's goal. They must follow it in the
-    /// list of policies.
+    /// Returns the two policies that engage and release a goal's brake: a choice target that makes jobs
+    /// cheaper during an overload. They must follow the goal in the list. Without a brake, there are none.
     #[must_use]
     pub fn brake_policies(&self) -> Vec<Self> {
         let Condition::Goal(goal) = &self.condition else { return Vec::new() };
@@ -200,7 +200,9 @@ impl Policy {
             for_each: None,
             over: None,
         };
-        vec![policy(ENGAGE_SUFFIX, brake.on, true), policy(RELEASE_SUFFIX, brake.off, false)]
+        let engage = policy(ENGAGE_SUFFIX, brake.on, true);
+        let release = policy(RELEASE_SUFFIX, brake.off, false);
+        vec![engage, release]
     }
 
     /// Returns whether the policy's finding is a recommendation that a capacity model or a goal makes, rather than
@@ -216,10 +218,15 @@ pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
     policy.strip_suffix(ENGAGE_SUFFIX)
 }
 
-/// Checks that the policy at `index` is followed by the policies of its brake, and that it is such a policy only
-/// if it follows its goal.
+/// Checks the position of the policy at `index`. A goal with a brake must be followed by the two policies
+/// that engage and release it, and such a policy may appear nowhere else. Also rejects a brake that two goals
+/// share.
 pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
-    let brake_target = |policy: &Policy| Some(policy.brake_policies().pop()?.action?.target);
+    let brake_target = |goal: &Policy| {
+        // Both policies of a brake have the same target.
+        let release = goal.brake_policies().pop()?;
+        Some(release.action?.target)
+    };
     if let Some(own_brake) = brake_target(&policies[index])
         && policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own_brake))
     {

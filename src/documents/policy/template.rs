@@ -36,6 +36,7 @@ impl ForEach {
     /// # Errors
     /// Returns a message if a pattern is invalid or there are too many wildcard exceptions.
     pub fn check(&self) -> Result<(), &'static str> {
+        // A pattern is valid if it would be a valid ID with a letter in place of each `*`.
         let is_pattern = |pattern: &String| TargetId::new(pattern.replace('*', "x")).is_ok();
         if !self.except.iter().chain([&self.target]).all(is_pattern) {
             return Err(
@@ -101,16 +102,20 @@ pub fn notification_name(policy: &str) -> Option<ShortName> {
 /// the matching segment of the target's name. For example, `dag` and `dag_id` resolve to `etl` for
 /// `airflow/dag/etl`.
 fn resolve_placeholder<'a>(key: &str, id: &'a TargetId, labels: &'a TargetLabels) -> Option<&'a str> {
-    let mut parts = id.as_str().split('/');
-    labels.get(key).map(String::as_str).or_else(|| match key {
+    if let Some(label) = labels.get(key) {
+        return Some(label);
+    }
+    let mut segments = id.as_str().split('/');
+    match key {
         "id" => Some(id.as_str()),
-        "name" => parts.next_back(),
+        "name" => segments.next_back(),
         _ => {
             // The value is the segment after the one that names the kind.
             let kind = key.strip_suffix("_id").or(key.strip_suffix("_name")).unwrap_or(key);
-            parts.skip_while(|part| *part != kind).nth(1)
+            segments.find(|segment| *segment == kind)?;
+            segments.next()
         }
-    })
+    }
 }
 
 impl Selector {

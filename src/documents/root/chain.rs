@@ -57,7 +57,8 @@ impl Root {
         self.sign_with(Some(before), earlier, key.public(), |message| Ok(key.sign(message)))?
     }
 
-    /// Validates this root as the successor of `before`, without checking signatures.
+    /// Validates this root as the successor of `before`, without checking signatures. Returns the committee
+    /// and the operators that it defines.
     pub fn check_as_successor(
         &self,
         before: PredecessorRoot<'_>,
@@ -78,11 +79,11 @@ impl Root {
         {
             return Err(RootError::OtherPredecessor);
         }
-        if self.rules.is_none() {
+        let Some(rules) = self.rules else {
             return Err(RootError::Body("every root after the first must set `rules`".to_owned()));
-        }
+        };
         // API addresses and operator scopes need rules 3.
-        if self.needs_rules_3() && self.rules < Some(Rules::Three.number()) {
+        if self.needs_rules_3() && rules < Rules::Three.number() {
             return Err(RootError::Body(GenesisMismatch::OldRules.to_string()));
         }
         if let Some(replica) =

@@ -116,6 +116,7 @@ impl OperatorScope {
         Self::check_patterns(patterns).map_err(|error| error.to_string())
     }
 
+    /// Checks the number of target patterns, and that each would be a valid ID with a letter for each `*`.
     pub(crate) fn check_patterns(patterns: &BTreeSet<String>) -> Result<(), TargetPatternsError> {
         if !(1..=MAX_PATTERNS).contains(&patterns.len()) {
             return Err(TargetPatternsError::Count);

@@ -28,11 +28,13 @@ impl Root {
         // From rules 3 on, scopes can limit operators. Each target, including future members of patterns,
         // must then keep an operator of its owner who can stop and resume it.
         let genesis = genesis.with_stand_ins();
-        if !genesis.rules.authenticates_by_key() {
+        let has_operator_scopes = genesis.rules.authenticates_by_key();
+        if !has_operator_scopes {
             return Ok(());
         }
+        let suspended_keys = BTreeSet::new();
         for (_, target) in genesis.present_targets() {
-            if !operators.can_stop_and_resume(target, &BTreeSet::new()) {
+            if !operators.can_stop_and_resume(target, &suspended_keys) {
                 return Err(GenesisMismatch::uncontrolled(target).into());
             }
         }
@@ -95,6 +97,7 @@ impl Root {
             owner: operator.owner.clone(),
         });
         let mut operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        // A key's ID is the digest of its raw bytes.
         let id = |raw: Digest| Digest::of(raw.as_bytes());
         operators.owner_names =
             self.owners.iter().map(|owner| (id(owner.ed25519), owner.name.clone())).collect();
@@ -115,7 +118,9 @@ impl Root {
             return Err(GenesisMismatch::Digest { got, expected });
         }
         // A first root states no rules of its own, so the genesis must have the rules that it needs.
-        if self.needs_rules_3() && self.rules.is_none() && !genesis.rules.authenticates_by_key() {
+        let is_first_root = self.rules.is_none();
+        let genesis_has_rules_3 = genesis.rules.authenticates_by_key();
+        if is_first_root && self.needs_rules_3() && !genesis_has_rules_3 {
             return Err(GenesisMismatch::OldRules);
         }
         self.check_configuration(operators, genesis)

@@ -25,7 +25,7 @@ impl PolicyAction {
 impl ActionKind {
     /// Returns a target kind that this action applies to, with the widest possible limits. A policy with
     /// `for_each` is validated against that kind, so that it is checked even if it currently covers no
-    /// targets.
+    /// targets. A choice target also allows the value that the policy's `fallback` action chooses.
     #[must_use]
     pub fn most_permissive_target_kind(self, fallback: Option<Self>) -> TargetKind {
         match self {
@@ -83,31 +83,34 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
         return Err("the wait after a change in the opposite direction must be at most 1 hour");
     }
     match kind {
-        TargetKind::Pool { max_step: largest, .. } | TargetKind::Number { max_step: largest, .. }
-            if up.dead_band.max(down.dead_band) > max_step.unwrap_or(*largest) =>
-        {
-            Err("dead_band must be at most the largest allowed step; otherwise every allowed change would \
-                 be ignored as too small")
-        }
-        TargetKind::Pool { .. } | TargetKind::Number { .. } if controls.max_step == Some(0) => {
-            Err("the policy's max_step must be at least 1; to block all changes, pause both directions (up \
-                 and down) instead")
-        }
-        TargetKind::Pool { .. } | TargetKind::Number { .. } => Ok(()),
-        TargetKind::Switch { .. }
-        | TargetKind::Tasks { .. }
-        | TargetKind::Choice { .. }
-        | TargetKind::Notice
-        | TargetKind::Removed
-            if has_no_numeric_limits =>
-        {
-            Ok(())
+        TargetKind::Pool { max_step: target_max_step, .. }
+        | TargetKind::Number { max_step: target_max_step, .. } => {
+            let largest_step = max_step.unwrap_or(*target_max_step);
+            if up.dead_band.max(down.dead_band) > largest_step {
+                Err(
+                    "dead_band must be at most the largest allowed step; otherwise every allowed change would \
+                     be ignored as too small",
+                )
+            } else if *max_step == Some(0) {
+                Err(
+                    "the policy's max_step must be at least 1; to block all changes, pause both directions (up \
+                     and down) instead",
+                )
+            } else {
+                Ok(())
+            }
         }
         TargetKind::Switch { .. }
         | TargetKind::Tasks { .. }
         | TargetKind::Choice { .. }
         | TargetKind::Notice
-        | TargetKind::Removed => Err("max_step, up and down apply only to pool and number targets"),
+        | TargetKind::Removed => {
+            if has_no_numeric_limits {
+                Ok(())
+            } else {
+                Err("max_step, up and down apply only to pool and number targets")
+            }
+        }
     }
 }
 

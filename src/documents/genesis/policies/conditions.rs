@@ -60,6 +60,8 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
 
 /// Validates the settings of a condition that do not depend on the rest of its policy.
 pub(super) fn check_condition(condition: &Condition) -> Result<(), &'static str> {
+    let no_unit = "";
+    let fits_in_plan = |value: &Quantity| DecimalValue::from_quantity_exact(*value, no_unit).is_some();
     match condition {
         Condition::Threshold { side: ThresholdSide::Above, enter, leave, .. } if leave > enter => Err(
             "the threshold that ends the symptom must not exceed the one that starts it, for an `above` threshold",
@@ -67,11 +69,7 @@ pub(super) fn check_condition(condition: &Condition) -> Result<(), &'static str>
         Condition::Threshold { side: ThresholdSide::Below, enter, leave, .. } if leave < enter => Err(
             "the threshold that ends the symptom must not be below the one that starts it, for a `below` threshold",
         ),
-        Condition::Threshold { enter, leave, .. }
-            if [enter, leave]
-                .iter()
-                .any(|bound| DecimalValue::from_quantity_exact(**bound, "").is_none()) =>
-        {
+        Condition::Threshold { enter, leave, .. } if !fits_in_plan(enter) || !fits_in_plan(leave) => {
             Err("enter and leave must have at most 18 digits to fit into a plan")
         }
         Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }
@@ -87,8 +85,9 @@ pub(super) fn check_condition(condition: &Condition) -> Result<(), &'static str>
             Err("drain must be more than 0, because a queue cannot be emptied instantly")
         }
         Condition::Capacity(capacity)
-            if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep].iter().max()
-                > Some(&PLAN_HISTORY_RETENTION) =>
+            if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep]
+                .iter()
+                .any(|duration| *duration > PLAN_HISTORY_RETENTION) =>
         {
             Err("the capacity model's `drain`, `lead`, `smooth` and `keep` must each be at most 1 hour")
         }
@@ -156,9 +155,8 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
         goal.check(policy)?;
     }
     let is_model = matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_));
-    if policy.job_series().first() == Some(&JobSeries::Arrivals)
-        && policy.indicator.statistic != Statistic::Increase
-    {
+    let main_series_counts_arrivals = policy.job_series().first() == Some(&JobSeries::Arrivals);
+    if main_series_counts_arrivals && policy.indicator.statistic != Statistic::Increase {
         return Err("a capacity model or a goal counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {

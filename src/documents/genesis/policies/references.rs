@@ -19,26 +19,30 @@ impl Genesis {
     #[doc(hidden)]
     #[must_use]
     pub fn goal_witnesses(&self) -> BTreeSet<&str> {
-        // `counts_failures_in_a_row` stands for rules 4 here.
-        let is_goal = |policy: &&Policy| {
-            matches!(policy.condition, Condition::Goal(_)) && self.rules.counts_failures_in_a_row()
-        };
-        let actions = self.policies.iter().filter(is_goal).filter_map(|goal| goal.action.as_ref());
-        let witness_names = actions.flat_map(|action| &action.witnesses).map(String::as_str);
-        let page_inputs = self.page_inputs(&self.policies);
-        let witnesses = witness_names.chain(page_inputs).filter_map(|name| self.policy(name));
-        witnesses.filter(|witness| self.only_reports(witness)).map(|witness| witness.name.as_str()).collect()
+        let has_rules_4 = self.rules.counts_failures_in_a_row();
+        let mut input_names = self.page_inputs(&self.policies);
+        for policy in &self.policies {
+            if has_rules_4
+                && matches!(policy.condition, Condition::Goal(_))
+                && let Some(action) = &policy.action
+            {
+                input_names.extend(action.witnesses.iter().map(String::as_str));
+            }
+        }
+        let inputs = input_names.into_iter().filter_map(|name| self.policy(name));
+        inputs.filter(|input| self.only_reports(input)).map(|input| input.name.as_str()).collect()
     }
 
-    /// Returns the names that the paging expressions among `policies` refer to (since rules version 4).
+    /// Returns the policy names that appear as `found('NAME')` in the expressions of those `policies` that
+    /// have `page = true`. The result is empty before rules 4, which introduced pages.
     #[doc(hidden)]
     #[must_use]
     pub fn page_inputs<'a>(&self, policies: &'a [Policy]) -> Vec<&'a str> {
+        let has_rules_4 = self.rules.counts_failures_in_a_row();
         let mut names = Vec::new();
         for policy in policies {
-            // The rules that count failures in a row also introduced pages.
             if let Condition::Expression { expression, .. } = &policy.condition
-                && self.rules.counts_failures_in_a_row()
+                && has_rules_4
                 && self.governance.asks_for_page(&policy.name)
             {
                 names.extend(expression.referenced_policies().map(|(_, name)| name));

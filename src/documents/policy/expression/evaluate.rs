@@ -131,22 +131,26 @@ fn numeric_operands(operands: &[StepValue]) -> Vec<ValueRange> {
     operands.iter().filter_map(number).collect()
 }
 
-/// Evaluates `&&` or `||`. `decides` is the operand value that short-circuits it: `Truth::None` for `&&`, and
-/// `Truth::Every` for `||`.
+/// Evaluates `&&` or `||`. `decides` is the operand value that short-circuits it: certainly false
+/// (`Truth::None`) for `&&`, and certainly true (`Truth::Every`) for `||`.
 fn evaluate_logical(operands: &[StepValue], decides: Truth) -> StepValue {
     let decision = StepValue::Condition(decides);
     if operands.contains(&decision) {
         return decision;
     }
-    let are_all_opposite = operands.iter().all(|operand| *operand == StepValue::Condition(decides.not()));
-    let joined = if are_all_opposite { decides.not() } else { Truth::Some };
     // Without a deciding operand, one unknown operand makes the result unknown.
-    first_unknown_operand(operands).unwrap_or(StepValue::Condition(joined))
+    if let Some(unknown) = first_unknown_operand(operands) {
+        return unknown;
+    }
+    let opposite = StepValue::Condition(decides.not());
+    let true_or_false = StepValue::Condition(Truth::Some);
+    if operands.iter().all(|operand| *operand == opposite) { opposite } else { true_or_false }
 }
 
-/// Evaluates `condition ? then : otherwise`. If the condition may go either way, the result covers both
-/// branches.
+/// Evaluates `condition ? then : otherwise`. A condition is certainly true (`Truth::Every`), certainly false
+/// (`Truth::None`), or may be either (`Truth::Some`). In the last case, the result covers both branches.
 fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
+    // A validated expression always has three operands here.
     let [condition, then, otherwise] = operands else { return StepValue::Unknown(0) };
     match (condition, then, otherwise) {
         (StepValue::Condition(Truth::Every), _, _) => *then,
@@ -184,17 +188,14 @@ fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<Ste
 /// Returns whether a comparison holds for all, some or none of the pairs of values in two ranges.
 fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth {
     let less = |one: ValueRange, other: ValueRange| {
-        Truth::from_always_or_never(
-            one.upper_bound() < other.lower_bound(),
-            one.lower_bound() >= other.upper_bound(),
-        )
+        let always = one.upper_bound() < other.lower_bound();
+        let never = one.lower_bound() >= other.upper_bound();
+        Truth::from_always_or_never(always, never)
     };
     let equal = |one: ValueRange, other: ValueRange| {
-        let is_point = one.lower_bound() == one.upper_bound() && one == other;
-        Truth::from_always_or_never(
-            is_point,
-            one.upper_bound() < other.lower_bound() || other.upper_bound() < one.lower_bound(),
-        )
+        let are_same_point = one.lower_bound() == one.upper_bound() && one == other;
+        let are_disjoint = one.upper_bound() < other.lower_bound() || other.upper_bound() < one.lower_bound();
+        Truth::from_always_or_never(are_same_point, are_disjoint)
     };
     match comparison {
         Comparison::Less => less(one, other),

@@ -83,35 +83,34 @@ impl ValueRange {
         self.checked_add(other.checked_neg()?)
     }
 
+    /// Returns the range of all products, rounded outwards to whole billionths, or `None` on overflow.
     pub(super) fn checked_mul(self, other: Self) -> Option<Self> {
-        self.apply_to_endpoints(other, |one, other| {
-            // Multiplying by the integer part of one factor is exact. Only the product with the fractional
-            // part is rounded.
-            let whole = one / NANOS_PER_UNIT;
-            let rest = one % NANOS_PER_UNIT;
-            let rest = rest.checked_mul(other)?;
-            let whole = whole.checked_mul(other)?;
-            Some((
-                whole.checked_add(divide_rounding_down(rest, NANOS_PER_UNIT)?)?,
-                whole.checked_add(divide_rounding_up(rest, NANOS_PER_UNIT)?)?,
-            ))
+        self.apply_to_endpoints(other, |left_nanos, right_nanos| {
+            // Multiplying by the integer part of one factor is exact. Only the product with its fractional
+            // part must be scaled back to billionths, and rounded.
+            let exact_part = (left_nanos / NANOS_PER_UNIT).checked_mul(right_nanos)?;
+            let unscaled_rest = (left_nanos % NANOS_PER_UNIT).checked_mul(right_nanos)?;
+            let rounded_down =
+                exact_part.checked_add(divide_rounding_down(unscaled_rest, NANOS_PER_UNIT)?)?;
+            let rounded_up = exact_part.checked_add(divide_rounding_up(unscaled_rest, NANOS_PER_UNIT)?)?;
+            Some((rounded_down, rounded_up))
         })
     }
 
-    /// Divides by `other`. Returns `None` if the divisor may be zero.
+    /// Returns the range of all quotients, rounded outwards to whole billionths. Returns `None` on overflow,
+    /// or if the divisor may be zero.
     pub(super) fn checked_div(self, other: Self) -> Option<Self> {
         let (low, high) = other.bounds_in_nanos();
         if low <= 0 && high >= 0 {
             return None;
         }
-        self.apply_to_endpoints(other, |one, other| {
+        self.apply_to_endpoints(other, |dividend, divisor| {
             // Dividing the remainder separately avoids scaling the whole dividend, which could overflow.
-            let whole = one.checked_div(other)?.checked_mul(NANOS_PER_UNIT)?;
-            let rest = one.checked_rem(other)?.checked_mul(NANOS_PER_UNIT)?;
-            Some((
-                whole.checked_add(divide_rounding_down(rest, other)?)?,
-                whole.checked_add(divide_rounding_up(rest, other)?)?,
-            ))
+            let exact_part = dividend.checked_div(divisor)?.checked_mul(NANOS_PER_UNIT)?;
+            let scaled_remainder = dividend.checked_rem(divisor)?.checked_mul(NANOS_PER_UNIT)?;
+            let rounded_down = exact_part.checked_add(divide_rounding_down(scaled_remainder, divisor)?)?;
+            let rounded_up = exact_part.checked_add(divide_rounding_up(scaled_remainder, divisor)?)?;
+            Some((rounded_down, rounded_up))
         })
     }
 
@@ -137,12 +136,14 @@ impl ValueRange {
     ) -> Option<Self> {
         let (low, high) = self.bounds_in_nanos();
         let (other_low, other_high) = other.bounds_in_nanos();
-        let mut range: Option<(i128, i128)> = None;
+        let mut lowest = i128::MAX;
+        let mut highest = i128::MIN;
         for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {
-            let (down, up) = operation(one, other)?;
-            range = Some(range.map_or((down, up), |(low, high)| (low.min(down), high.max(up))));
+            let (rounded_down, rounded_up) = operation(one, other)?;
+            lowest = lowest.min(rounded_down);
+            highest = highest.max(rounded_up);
         }
-        range.map(|(low, high)| Self::from_nanos(low, high))
+        Some(Self::from_nanos(lowest, highest))
     }
 }
 
