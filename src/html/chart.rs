@@ -115,7 +115,11 @@ impl Chart {
         let mut marks = Vec::new();
         for mark in &self.marks {
             let is_in_period = (self.period.start..=self.period.end).contains(&mark.at);
-            if is_in_period && taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS))) {
+            if !is_in_period {
+                continue;
+            }
+            let is_position_free = taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS)));
+            if is_position_free {
                 marks.push(mark);
             }
         }

@@ -53,11 +53,13 @@ fn timeline(hazard: &Hazard) -> Markup {
     };
     // A run's line spans its first and its last action, which shows where the runs overlap.
     let is_running = |run: usize, row: usize| {
-        let actions = |entries: &[TimelineEntry]| entries.iter().filter(|entry| entry.run == run).count();
-        let so_far = actions(&hazard.timeline[..=row]);
-        let remaining = actions(&hazard.timeline[row..]);
+        let count_actions =
+            |entries: &[TimelineEntry]| entries.iter().filter(|entry| entry.run == run).count();
+        let actions_so_far = count_actions(&hazard.timeline[..=row]);
+        let has_started = actions_so_far > 0;
         // A run with a single action has not reported its end.
-        so_far > 0 && (remaining > 0 || so_far == 1)
+        let has_ended = actions_so_far > 1 && count_actions(&hazard.timeline[row..]) == 0;
+        has_started && !has_ended
     };
     let has_columns = hazard.runs.len() <= MAX_COLUMNS;
     html! {

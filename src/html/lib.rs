@@ -95,6 +95,8 @@ pub fn live_page(title: &str, refresh_seconds: u64, content: &Markup) -> String 
     standalone_page(title, "watch", Some(refresh_seconds), content)
 }
 
+/// Returns a page that needs no other file, and may load none. `kind` is shown in its header, and
+/// `refresh_seconds` makes the browser reload it.
 fn standalone_page(title: &str, kind: &str, refresh_seconds: Option<u64>, content: &Markup) -> String {
     let head = html! {
         @if let Some(seconds) = refresh_seconds { meta http-equiv="refresh" content=(seconds); }

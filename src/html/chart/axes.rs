@@ -50,23 +50,28 @@ impl TimeAxis {
 
     /// Draws the axis with ticks at round times.
     pub(super) fn render(&self) -> Markup {
+        const MINUTE_MS: u64 = 60_000;
+        const HALF_DAY_MS: u64 = 12 * 60 * MINUTE_MS;
+        const DAY_MS: u64 = 2 * HALF_DAY_MS;
         let min_step_ms = self.length_ms / MAX_TIME_TICKS;
-        let step = TICK_SECONDS.iter().map(|seconds| seconds * 1000).find(|step| *step > min_step_ms);
+        let round_step_ms =
+            TICK_SECONDS.iter().map(|seconds| seconds * 1000).find(|step| *step > min_step_ms);
         // Longer periods use a whole number of days.
-        let step = step.unwrap_or((min_step_ms / 86_400_000 + 1) * 86_400_000);
-        let ticks = self.period.start.as_millis().div_ceil(step)..=self.period.end.as_millis() / step;
-        // The parts of `2026-03-01 03:00:00 UTC` that differ between ticks.
-        let label_range = match step {
-            ..60_000 => 11..19,
-            60_000..43_200_000 => 11..16,
-            43_200_000..86_400_000 => 5..16,
-            _ => 0..10,
+        let step_ms = round_step_ms.unwrap_or((min_step_ms / DAY_MS + 1) * DAY_MS);
+        // Ticks are numbered in steps since 1970.
+        let ticks = self.period.start.as_millis().div_ceil(step_ms)..=self.period.end.as_millis() / step_ms;
+        // A label is the part of `2026-03-01 03:00:00 UTC` that differs between ticks.
+        let label_range = match step_ms {
+            ..MINUTE_MS => 11..19,            // 03:00:00
+            MINUTE_MS..HALF_DAY_MS => 11..16, // 03:00
+            HALF_DAY_MS..DAY_MS => 5..16,     // 03-01 03:00
+            _ => 0..10,                       // 2026-03-01
         };
         html! {
             svg.times height="20" aria-hidden="true" {
                 line.axis x1="0" x2="100%" y1="0.5" y2="0.5" {}
                 @for tick in ticks {
-                    @let at = UnixMillis::new(tick * step);
+                    @let at = UnixMillis::new(tick * step_ms);
                     line.axis x1=(self.percent(at)) x2=(self.percent(at)) y1="0" y2="4" {}
                     text.odd[tick % 2 == 1] x=(self.percent(at)) y="16" { (format_date(at).get(label_range.clone()).unwrap_or_default()) }
                 }
@@ -83,8 +88,12 @@ pub(super) struct ValueAxis {
 }
 
 impl ValueAxis {
-    /// Creates an axis with round ticks that covers zero and the finite values.
+    /// Creates an axis of `height` pixels that covers zero and the finite values. Its ticks are 1, 2 or 5
+    /// times a power of ten apart, and at least `smallest_step`.
     pub(super) fn new(values: impl Iterator<Item = f64>, height: f64, smallest_step: f64) -> Self {
+        // The axis ends here at most, so that one of the round numbers below always covers it.
+        const MAX_MAGNITUDE: f64 = 1e30;
+        const MAX_STEPS: u8 = 6;
         let mut low = 0.0_f64;
         let mut high = 0.0_f64;
         for value in values.filter(|value| value.is_finite()) {
@@ -92,8 +101,8 @@ impl ValueAxis {
             high = high.max(value);
         }
         // An axis needs a length, even if all values are zero.
-        let high = if high > low { high.min(1e30) } else { 1.0 };
-        let low = low.max(-1e30);
+        let high = if high > low { high.min(MAX_MAGNITUDE) } else { 1.0 };
+        let low = low.max(-MAX_MAGNITUDE);
         // The step is the smallest round number of which four cover the range.
         let mut round_numbers =
             (-9..=31).flat_map(|exponent| [1.0, 2.0, 5.0].map(|digit| digit * 10.0_f64.powi(exponent)));
@@ -101,7 +110,8 @@ impl ValueAxis {
             round_numbers.find(|step| *step >= smallest_step && step * 4.0 >= high - low).unwrap_or(1.0);
         let bottom = (low / step).floor() * step;
         // Rounding the bottom down can make the axis need more than four steps.
-        let steps = (1..6).find(|count| bottom + f64::from(*count) * step >= high).unwrap_or(6);
+        let steps =
+            (1..MAX_STEPS).find(|count| bottom + f64::from(*count) * step >= high).unwrap_or(MAX_STEPS);
         Self { bottom, step, steps, height }
     }
 
@@ -133,11 +143,21 @@ pub(super) fn format_value(value: f64) -> String {
     if size >= 1e15 || (size > 0.0 && size < 1e-3) {
         return format!("{value:.1e}");
     }
-    let units = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k")];
-    // A number below 10,000 fits into four digits without a suffix.
-    let (unit, suffix) =
-        units.into_iter().find(|(unit, _)| size >= *unit && size >= 1e4).unwrap_or((1.0, ""));
-    let decimals = [1e3, 1e2, 1e1].iter().filter(|limit| size / unit < **limit).count();
+    let (unit, suffix) = match size {
+        1e12.. => (1e12, "T"),
+        1e9.. => (1e9, "G"),
+        1e6.. => (1e6, "M"),
+        // A number below 10,000 fits into four digits without a suffix.
+        1e4.. => (1e3, "k"),
+        _ => (1.0, ""),
+    };
+    // The decimals use up what the integer part leaves of four digits.
+    let decimals = match size / unit {
+        ..10.0 => 3,
+        ..100.0 => 2,
+        ..1000.0 => 1,
+        _ => 0,
+    };
     let text = format!("{:.decimals$}", value / unit);
     let digits = if decimals > 0 { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     format!("{digits}{suffix}")

@@ -14,6 +14,8 @@ const HEIGHT: f64 = 150.0;
 const TOOLTIPS: u64 = 100;
 /// The pixels that a threshold's label needs.
 const LABEL_HEIGHT: f64 = 14.0;
+/// The part of the plot's width that a threshold's label needs.
+const LABEL_WIDTH_PERCENT: f64 = 20.0;
 
 /// Draws the readings as a line within a band, with thresholds and tooltips. `mark_lines` are drawn across
 /// the plot.
@@ -28,30 +30,19 @@ pub(super) fn render(
     };
     let values = points.iter().flat_map(|point| [point.low, point.median, point.high]);
     let bounds = thresholds.iter().flat_map(|threshold| [threshold.starts_at, threshold.ends_at]);
-    let axis = ValueAxis::new(values.chain(bounds), HEIGHT, 0.0);
-    let mut line = String::new();
-    let mut band = String::new();
-    for run in runs(points) {
-        append_path(&mut line, run.iter().map(|point| (point, point.median)), time, &axis);
-        // A line without length is drawn as a dot.
-        line.push_str("h0");
-        if run.iter().any(|point| point.low < point.high) {
-            let upper_edge = run.iter().map(|point| edge(point, point.high));
-            let lower_edge = run.iter().rev().map(|point| edge(point, point.low));
-            append_path(&mut band, upper_edge.chain(lower_edge), time, &axis);
-            band.push('z');
-        }
-    }
-    let paths = html! { path.interval d=(band) {} path.reading d=(line) {} };
+    let no_smallest_step = 0.0;
+    let axis = ValueAxis::new(values.chain(bounds), HEIGHT, no_smallest_step);
+    let paths = render_line_and_band(points, time, &axis);
     let overlay = html! {
         (mark_lines)
         @for (index, threshold) in thresholds.iter().enumerate() {
             @let is_newest = index + 1 == thresholds.len();
-            // An earlier threshold is labelled only if it spans a fifth of the width, which its label needs.
-            @let has_labels = is_newest || time.width(&threshold.period) >= 20.0;
+            // An earlier threshold is labelled only if it is wide enough for the label.
+            @let has_labels = is_newest || time.width(&threshold.period) >= LABEL_WIDTH_PERCENT;
             (render_threshold(threshold, has_labels, time, &axis))
         }
-        // Each strip's tooltip describes its highest point. A question mark flags a missing bound.
+        // The plot is divided into vertical strips of 1%. Each strip's tooltip describes its highest point,
+        // and a question mark flags a point with a missing bound.
         @for strip in points.chunk_by(|one, next| time.slot(one.at, TOOLTIPS) == time.slot(next.at, TOOLTIPS)) {
             @let point = strip.iter().max_by(|one, other| one.median.total_cmp(&other.median)).unwrap_or(last);
             @if let Some(unbounded_point) = strip.iter().find(|point| !point.is_bounded()) {
@@ -68,6 +59,25 @@ pub(super) fn render(
         &paths,
         &overlay,
     )
+}
+
+/// Draws a line through the medians, and a band from the lower to the upper bounds. Both are interrupted
+/// where readings are missing.
+fn render_line_and_band(points: &[Point], time: &TimeAxis, axis: &ValueAxis) -> Markup {
+    let mut line = String::new();
+    let mut band = String::new();
+    for run in runs(points) {
+        append_path(&mut line, run.iter().map(|point| (point, point.median)), time, axis);
+        // A horizontal segment of length 0 makes a single point visible as a dot.
+        line.push_str("h0");
+        if run.iter().any(|point| point.low < point.high) {
+            let upper_edge = run.iter().map(|point| edge(point, point.high));
+            let lower_edge = run.iter().rev().map(|point| edge(point, point.low));
+            append_path(&mut band, upper_edge.chain(lower_edge), time, axis);
+            band.push('z'); // Closes the outline.
+        }
+    }
+    html! { path.interval d=(band) {} path.reading d=(line) {} }
 }
 
 /// Appends an SVG subpath that passes through each value at its point's time.
@@ -102,26 +112,28 @@ fn runs(points: &[Point]) -> impl Iterator<Item = &[Point]> {
 /// the first.
 fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Markup {
     let Threshold { period, starts_at, ends_at } = threshold;
-    let starts_y = axis.y(*starts_at);
-    let ends_y = axis.y(*ends_at);
-    let distance = (starts_y - ends_y).abs();
-    let lines = [(starts_at, starts_y, "starts", true), (ends_at, ends_y, "ends", distance >= LABEL_HEIGHT)];
-    // Two lines within one pixel are drawn as one.
-    let line_count = if distance < 1.0 { 1 } else { 2 };
-    html! {
-        @for (value, y, class, has_space) in lines.into_iter().take(line_count) {
-            @let position = format!("{y:.1}");
-            line.threshold.(class) x1=(time.percent(period.start)) x2=(time.percent(period.end)) y1=(position) y2=(position) {}
-            @if has_labels && has_space {
-                // Near the right edge, the label is right-aligned so that it is not cut off.
-                @let is_late = time.width(&(period.start..time.period.end)) < 20.0;
-                @let x = if is_late { "100%".to_owned() } else { time.percent(period.start) };
-                @let dx = if is_late { 0 } else { 12 };
-                text.limit.late[is_late] x=(x) dx=(dx) y=(format!("{:.1}", y - 4.0)) {
-                    (class) " at " (format_value(*value))
+    // Near the right edge, a label is right-aligned so that it is not cut off.
+    let is_near_right_edge = time.width(&(period.start..time.period.end)) < LABEL_WIDTH_PERCENT;
+    let label_x = if is_near_right_edge { "100%".to_owned() } else { time.percent(period.start) };
+    let label_indent = if is_near_right_edge { 0 } else { 12 };
+    let draw_line = |value: f64, name: &str, has_label: bool| {
+        let y = format!("{:.1}", axis.y(value));
+        let label_y = format!("{:.1}", axis.y(value) - 4.0);
+        html! {
+            line.threshold.(name) x1=(time.percent(period.start)) x2=(time.percent(period.end)) y1=(y) y2=(y) {}
+            @if has_label {
+                text.limit.late[is_near_right_edge] x=(label_x) dx=(label_indent) y=(label_y) {
+                    (name) " at " (format_value(value))
                 }
             }
         }
+    };
+    let pixels_apart = (axis.y(*starts_at) - axis.y(*ends_at)).abs();
+    // Two lines within one pixel are drawn as one.
+    let lines_coincide = pixels_apart < 1.0;
+    html! {
+        (draw_line(*starts_at, "starts", has_labels))
+        @if !lines_coincide { (draw_line(*ends_at, "ends", has_labels && pixels_apart >= LABEL_HEIGHT)) }
     }
 }
 

@@ -38,11 +38,14 @@ impl Series {
         Self { points: Vec::new(), step_ms: 1, capacity: if capacity < 2 { 2 } else { capacity } }
     }
 
-    /// Adds a reading, which must not be older than the previous one.
+    /// Adds a reading, which must not be older than the previous one. Readings within one step of time share
+    /// a point. While there are more points than the capacity, the step doubles and the points are merged
+    /// again.
     pub fn push(&mut self, at: UnixMillis, value: Interval) {
         let low = if value.is_unbounded_below() { f64::NEG_INFINITY } else { value.low.to_f64() };
         let high = if value.is_unbounded_above() { f64::INFINITY } else { value.high.to_f64() };
-        self.merge(Point { at, low, median: value.median.to_f64(), high }, 1.0);
+        let reading_count = 1.0;
+        self.merge(Point { at, low, median: value.median.to_f64(), high }, reading_count);
         while self.points.len() > self.capacity {
             self.step_ms = self.step_ms.saturating_mul(2);
             for (point, count) in std::mem::take(&mut self.points) {
@@ -58,6 +61,7 @@ impl Series {
         match self.points.last_mut() {
             Some((last, count)) if step(last) == step(&new) => {
                 *count += added;
+                // The merged value is the mean of the medians, weighted by their numbers of readings.
                 last.median += (new.median - last.median) * added / *count;
                 last.low = last.low.min(new.low);
                 last.high = last.high.max(new.high);

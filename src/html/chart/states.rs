@@ -14,9 +14,11 @@ const HEIGHT: f64 = 90.0;
 pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, mark_lines: &Markup) -> Markup {
     let mut states = states.to_vec();
     states.dedup_by_key(|(_, state)| *state);
-    let ends = states.iter().skip(1).map(|(at, _)| *at).chain([time.period.end]);
-    let spans: Vec<(Range<UnixMillis>, DesiredState)> =
-        states.iter().zip(ends).map(|((at, state), end)| (*at..end, *state)).collect();
+    let mut spans: Vec<(Range<UnixMillis>, DesiredState)> = Vec::new();
+    for (index, &(start, state)) in states.iter().enumerate() {
+        let end = states.get(index + 1).map_or(time.period.end, |(next_start, _)| *next_start);
+        spans.push((start..end, state));
+    }
     let Some((_, last)) = spans.last() else {
         return html! { p.empty { "No agent has reported the target's state." } };
     };
@@ -40,7 +42,9 @@ pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, mar
             }
         };
     };
-    let axis = ValueAxis::new(numbers.iter().copied(), HEIGHT, 1.0);
+    let smallest_step = 1.0; // The states are whole numbers.
+    let axis = ValueAxis::new(numbers.iter().copied(), HEIGHT, smallest_step);
+    // Each state is a horizontal segment (`H`), and a line (`L`) joins it to the next.
     let steps = spans.iter().zip(&numbers).map(|((span, _), value)| {
         format!("{:.1} {:.1}H{:.1}", time.x(span.start), axis.y(*value), time.x(span.end))
     });
