@@ -9,7 +9,7 @@
 
 mod background;
 mod premise;
-mod receipts;
+pub(crate) mod receipts;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,6 @@ use tokio::{
     task::JoinSet,
 };
 
-pub(crate) use self::receipts::ReceiptRound;
 use crate::fault::{ResponseFault, ResponseFaultKind};
 use quorate_api::{Heads, Plans};
 use quorate_client::{

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::{TargetWorker, backoff::Backoff};
 use crate::{
-    actuator::Actuator, context::MIN_POLL_INTERVAL, error::AgentError, event::AgentEvent, pull::ReceiptRound,
+    actuator::Actuator, context::MIN_POLL_INTERVAL, error::AgentError, event::AgentEvent,
+    pull::receipts::ReceiptRound,
 };
 
 /// The backoff from which a queued receipt is reported as delayed. The earlier attempts cover a change of leader.
