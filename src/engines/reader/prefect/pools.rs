@@ -78,9 +78,7 @@ impl PrefectReader {
     /// Reads the load of every work pool, and the backlog of those that are full.
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let listed: Vec<Queue> = self.read_all("/work_pools/filter", &json!({})).await?;
-        let mut full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
-        // Backlog reads are limited, so pools of one slot, which no policy grows, come last.
-        full.sort_by_key(|pool| pool.concurrency_limit.is_none_or(|slots| slots <= 1));
+        let full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
         let backlogs = self.read_backlogs(&full, now).await?;
         // A pool is left out if the server does not count its active slots.
         let to_load = |pool: &Queue| {
@@ -107,13 +105,19 @@ impl PrefectReader {
         // A few pools can fill a page, so each further page is only for the pools that have not appeared yet.
         let mut late = Vec::new();
         let mut unread = pools.to_vec();
-        for _ in 0..MAX_PAGES_OF_LATE_RUNS {
-            let (page, has_all_runs) = self.list_late_runs(&unread).await?;
-            if has_all_runs {
-                unread.clear();
-            } else {
-                unread.retain(|pool| !page.iter().any(|run| run.is_in(pool)));
+        for page_number in 0..MAX_PAGES_OF_LATE_RUNS {
+            let mut asked = unread.clone();
+            // No policy grows a pool of one slot, so its queue must not use up the further pages.
+            let can_grow = |pool: &&Queue| pool.concurrency_limit.is_some_and(|slots| slots > 1);
+            if page_number > 0 && asked.iter().any(can_grow) {
+                asked.retain(can_grow);
             }
+            let (page, has_all_runs) = self.list_late_runs(&asked).await?;
+            let is_read = |pool: &Queue| {
+                let was_asked = asked.iter().any(|other| other.id == pool.id);
+                was_asked && (has_all_runs || page.iter().any(|run| run.is_in(pool)))
+            };
+            unread.retain(|pool| !is_read(pool));
             late.extend(page);
         }
 
