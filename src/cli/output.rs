@@ -14,11 +14,15 @@ use std::{
     path::Path,
 };
 
+use clap::error::{ContextKind, ContextValue};
 use serde::Serialize;
 
 use quorate_client::{Progress, ProgressLevel};
 use quorate_explain::text::escape_lines;
-use quorate_runtime::{clock::wall_clock, http::client::without_logins};
+use quorate_runtime::{
+    clock::wall_clock,
+    http::client::{without_logins, without_possible_login},
+};
 use quorate_types::Utc;
 
 /// The file name that means standard input or standard output.
@@ -175,6 +179,14 @@ pub fn print_error(text: impl Display) {
 /// Prints the argument parser's message: help and version text to standard output, usage errors to standard
 /// error.
 pub(crate) fn print_parser_message(error: &clap::Error) {
+    // The message quotes a rejected value, which may be a URL with a password, of any scheme or none.
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && value.contains(':')
+        && value.contains('@')
+    {
+        let text = error.to_string().replace(value, &without_possible_login(value));
+        return print_error(format_args!("{}", text.trim_end()));
+    }
     // Ignore write errors. A closed pipe after `--help | head` is not a failure.
     let _ = error.print();
 }
