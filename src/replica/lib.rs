@@ -198,7 +198,7 @@ impl Replica {
 }
 
 /// Locks the data directory, so that a second process cannot change the stored pages before it finds the
-/// journal locked. Returns `None` if locking fails for another reason, which opening the journal reports.
+/// journal locked. Logs a warning and returns `None` if locking fails for another reason.
 fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
     // `quorate token` waits for a lock on the directory of the tokens file, which may be this one.
     let open_lock_file = |()| fs::File::options().create(true).append(true).open(path.join("replica.lock"));

@@ -100,7 +100,10 @@ class PauseOracle(Oracle):
 
 
 def merge_outages(outages: Iterable[Expectation]) -> list[Expectation]:
-    """An engine has one page, however many of its components are down at once."""
+    """Overlapping outages share one page.
+
+    A DAG processor that dies first has a page of its own, but no situation stops it before the API server.
+    """
     merged: list[Expectation] = []
     for outage in sorted(outages, key=lambda outage: outage.possible):
         if merged and outage.possible.start <= merged[-1].possible.end:
