@@ -83,7 +83,7 @@ def parse_call(text: str, call: re.Match[str]) -> Iterator[Reason]:
         # The function has chosen one of several links.
         links = re.findall(r"(?:\(|\{ )Link::(\w+)(?:, (?!StepState|\")| \})", body)
     else:
-        wrapped = re.findall(r"Obstacle::new\(\(Link::(\w+), [\w:]+\), reason,", text[: call.start()])
+        wrapped = re.findall(r"Obstacle::new\(Link::(\w+), [\w:]+, reason,", text[: call.start()])
         links = wrapped[-1:]
     if call["summary"].startswith('"'):
         summaries = [call["summary"]]
