@@ -36,7 +36,7 @@ class Protections(unittest.TestCase):
             del self.cluster.environment["QUORATE_REPLICAS"]
             self.init()
             self.assertIn("`quorate up` is not running", self.cluster.attempt("status").stderr)
-            self.up("warehouse_db-")
+            self.up()
             self.check_read_only_login()
             self.check_names()
             self.check_empty_file()
@@ -56,9 +56,15 @@ class Protections(unittest.TestCase):
         self.assertIn("airflow/pool/*: the login may not change them", output)
         self.assertNotIn("horse", output + (self.team / "agent.toml").read_text())
 
-    def up(self, target, **variables):
-        self.cluster.start("up", "up", **variables)
-        self.cluster.wait_until(lambda: target in self.cluster.attempt("status", "--details").stdout, target)
+    def up(self):
+        """Waits for a pool and for a DAG, because each kind of object becomes a target separately."""
+
+        def has_targets():
+            status = self.cluster.attempt("status", "--details").stdout
+            return "airflow/pool/warehouse_db-" in status and "airflow/dag/orders" in status
+
+        self.cluster.start("up", "up")
+        self.cluster.wait_until(has_targets, "the targets")
 
     def check_read_only_login(self):
         agent_check = ("agent", "check", f"--config={self.team}/agent.toml")
@@ -118,7 +124,7 @@ class Protections(unittest.TestCase):
             cluster.environment["PATH"] = path
             self.assertNotIn("history is missing", self.restore(archive))
             print("restored into Postgres", (self.team / "postgres/cluster/PG_VERSION").read_text(), end="")
-            self.up("orders")
+            self.up()
             cluster.wait_until(
                 lambda: "warehouse_db-" in cluster.attempt("history").stdout, "the old history"
             )
