@@ -1,17 +1,19 @@
-"""Compares the CPU time that replicas of several programs need for the same OTLP requests.
+"""Compares the CPU time and the throughput of replicas of several programs for the same OTLP requests.
 
 Usage: ingest_cost.py PROGRAM...
 
-The replicas run side by side and take turns, so other load affects them alike. The rate stays below what the
-telemetry log can hold.
+The replicas run side by side and take turns, so other load affects them alike. The volume stays below what
+the telemetry log can hold.
 """
 
 import contextlib
 import http.client
 import os
+import statistics
 import struct
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from telemetry import OneReplica, one_replica
@@ -20,6 +22,8 @@ BASE_PORT = 29080
 SECONDS = 30
 # The points in a request, and the requests per second.
 LOADS = ((20, 400), (2000, 25))
+# For the throughput, each load is sent as bursts of this many seconds of its requests.
+BURSTS, BURST_SECONDS, CONNECTIONS = 9, 4, 4
 POLICY = """
 [[policy]]
 name = "events"
@@ -55,6 +59,38 @@ def cpu_seconds(cluster: OneReplica) -> float:
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
+def post(connection: http.client.HTTPConnection, body: bytes) -> None:
+    connection.request("POST", "/v1/metrics", body, {"content-type": "application/x-protobuf"})
+    response = connection.getresponse()
+    assert (response.status, response.read()) == (200, b""), "a point was refused"
+
+
+def send_burst(cluster: OneReplica, bodies: list[bytes]) -> float:
+    """Sends the requests as fast as the replica responds, and returns the requests per second."""
+
+    def send_share(index: int) -> None:
+        with contextlib.closing(http.client.HTTPConnection(cluster.addresses["r0"])) as connection:
+            for body in bodies[index::CONNECTIONS]:
+                post(connection, body)
+
+    start = time.monotonic()
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        list(pool.map(send_share, range(CONNECTIONS)))
+    return len(bodies) / (time.monotonic() - start)
+
+
+def measure_throughput(clusters: list[OneReplica], points: int, rate: int) -> list[float]:
+    """Returns each replica's median requests per second."""
+    labels = [attribute(7, "queue", f"queue-{points}-{number}") for number in range(points)]
+    start = time.time_ns()
+    rates: list[list[float]] = [[] for _ in clusters]
+    for burst in range(BURSTS):
+        for index in range(len(clusters))[:: 1 if burst % 2 else -1]:
+            bodies = [encode(labels, start, burst) for _ in range(rate * BURST_SECONDS)]
+            rates[index].append(send_burst(clusters[index], bodies))
+    return list(map(statistics.median, rates))
+
+
 def measure(clusters: list[OneReplica], points: int, rate: int) -> list[float]:
     """Returns each replica's microseconds per request."""
     labels = [attribute(7, "queue", f"queue-{points}-{number}") for number in range(points)]
@@ -64,9 +100,7 @@ def measure(clusters: list[OneReplica], points: int, rate: int) -> list[float]:
         time.sleep(max(0, start / 1e9 + number / rate - time.time()))
         body = encode(labels, start, number)
         for connection in connections[:: 1 if number % 2 else -1]:
-            connection.request("POST", "/v1/metrics", body, {"content-type": "application/x-protobuf"})
-            response = connection.getresponse()
-            assert (response.status, response.read()) == (200, b""), "a point was refused"
+            post(connection, body)
     used = [cpu_seconds(cluster) - earlier for cluster, earlier in zip(clusters, before, strict=True)]
     return [1e6 * seconds / (SECONDS * rate) for seconds in used]
 
@@ -82,6 +116,8 @@ def main() -> None:
         for points, rate in LOADS:
             costs = ", ".join(f"{cost:.0f}" for cost in measure(clusters, points, rate))
             print(f"{points} points, {rate} requests/s: {costs} µs of CPU per request")
+            peaks = ", ".join(f"{peak:.0f}" for peak in measure_throughput(clusters, points, rate))
+            print(f"{points} points, in bursts: {peaks} requests/s", flush=True)
 
 
 if __name__ == "__main__":
