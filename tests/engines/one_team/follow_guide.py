@@ -78,7 +78,7 @@ class Team:
         def paging_dags() -> set[str]:
             lines = self.cluster.attempt("status", "-o", "jsonl").stdout.splitlines()
             problems = [problem for line in lines for problem in json.loads(line).get("cluster_problems", [])]
-            found = [problem for problem in problems if "lost plan" in str(problem)]
+            found = [problem for problem in problems if "untracked_pause" in str(problem)]
             return set(re.findall(r"airflow/dag/(\w+)", str(found)))
 
         paused = {dag for dag in SPARE_DAGS if self.airflow.is_paused(dag)}
