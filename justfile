@@ -431,6 +431,12 @@ _reference-pages *flags:
 transcripts:
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism --test readings -- has_a_distinct_version the_same_bytes_on_every_machine
 
+# Requires Postgres and PyPI. Set QUORATE_PROGRAM to use an existing binary.
+# Record the responses of a real Airflow that the demo scans (takes two minutes)
+[group("tools")]
+demo-recording *flags: (_pipeline-programs "debug")
+    {{reader_python}} examples/scan/record.py {{flags}}
+
 # Run the demo on separate ports, then check its documents again with the Python verifier
 [group("ci")]
 demo:
