@@ -16,6 +16,7 @@ mod cycle;
 mod defaults;
 mod detection;
 mod each;
+mod experimental;
 mod expression;
 mod failing;
 mod fallback;

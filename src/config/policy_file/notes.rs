@@ -7,7 +7,7 @@ use std::{
     ops::Range,
 };
 
-use super::{PolicyFile, advice, calendar, governance, opposition, trust};
+use super::{PolicyFile, advice, calendar, experimental, governance, opposition, trust};
 use quorate_documents::{
     genesis::format_truncated_names,
     policy::{Condition, Policy},
@@ -34,6 +34,7 @@ impl PolicyFile {
         });
         agent_notes
             .chain(self.policy_notes())
+            .chain(experimental::experimental_notes(&self.outline.declared_policies()))
             .chain(governance::unmatched_pattern_notes(&self.outline))
             .collect()
     }

@@ -176,7 +176,7 @@ when = { above = 1, until = 0 }
 
     fn notes_for_failing_policy(text: &str) -> Vec<String> {
         let file = PolicyFile::parse("good.toml", text).expect("it is valid");
-        file.advisory_notes().into_iter().filter(|note| note.starts_with("policy failing")).collect()
+        file.policy_notes().filter(|note| note.starts_with("policy failing")).collect()
     }
 
     #[test]

@@ -57,6 +57,57 @@ fn the_starters_get_no_advice_raise_tickets_only_for_failures_and_round_trip() {
     }
 }
 
+fn experimental_notes(text: &str) -> Vec<String> {
+    let mut notes = parse(text).advisory_notes();
+    notes.retain(|note| note.contains("is experimental"));
+    notes
+}
+
+#[test]
+fn a_starter_says_at_the_top_whether_it_is_experimental_and_no_remedy_is() {
+    for text in STARTERS {
+        let says_so = text.lines().take(4).any(|line| line.starts_with("# Experimental: "));
+        assert_eq!(says_so, !experimental_notes(text).is_empty(), "{text}");
+    }
+    for text in [
+        include_str!("../../../../examples/remedies/airflow.toml"),
+        include_str!("../../../../examples/remedies/dagster.toml"),
+        include_str!("../../../../examples/remedies/prefect.toml"),
+    ] {
+        assert_eq!(experimental_notes(text), [""; 0]);
+    }
+}
+
+#[test]
+fn only_a_policy_that_acts_with_an_experimental_feature_gets_a_note() {
+    const TARGET: &str =
+        "[[target]]\nid = 'pool'\nswitch = { initially = 'running' }\ncooldown = '5m'\nplans_per_hour = 2\n";
+    let reads = |statistic: &str, when: &str| {
+        format!("series.name = 'jobs'\nstatistic = '{statistic}'\nwhen = {{ {when} }}")
+    };
+    let gauge = reads("last", "above = 2, until = 1");
+    let counter = reads("increase", "above = 2, until = 1");
+    let detector = reads("last", "unusual = 'outlier'");
+    let through_finding = format!("[[policy]]\nname = 'input'\n{detector}\n")
+        + &policy("p", "when.expr = \"found('input')\"", "pause = true");
+    for (policies, feature) in [
+        (policy("p", &gauge, "pause = true"), None),
+        (policy("p", &counter, "pause = true"), Some("a pushed counter")),
+        (policy("p", &counter, "pause = true").replace("'act'", "'shadow'"), None),
+        (format!("[[policy]]\nname = 'p'\npage = true\n{counter}\n"), None),
+        (policy("p", &detector, "pause = true"), Some("an anomaly detector")),
+        (through_finding, Some("an anomaly detector")),
+        (policy("p", &gauge, "resume = true"), Some("an automatic resume")),
+        (policy("p", &gauge, "pause = true, if_worse = 'resume'"), Some("an automatic resume")),
+    ] {
+        let notes = experimental_notes(&format!("{TARGET}{policies}"));
+        let expected = feature.map(|feature| {
+            format!("policy p is experimental, because it acts with {feature}; watch its plans, and see docs/limits.md")
+        });
+        assert_eq!(notes, Vec::from_iter(expected), "{policies}");
+    }
+}
+
 #[test]
 fn the_released_policies_for_one_target_are_valid_under_rules_3() {
     for text in [
