@@ -53,7 +53,7 @@ docs/one-team.md is the guide, and docs/tutorial.md needs no engine.
 Exit codes:
   0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";
 
-/// A Byzantine fault-tolerant MAPE-K control loop for workflow engines.
+/// Find broken pipelines in your workflow engine, page for them, and apply the fixes that you enable.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = HELP_EXAMPLES, max_term_width = 100)]
 struct CommandLine {
