@@ -173,6 +173,17 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
     }
 }
 
+/// Keeps a leader down until it is replaced. A quick restart would not force a view change.
+fn force_view_change(cluster: &mut DevTestCluster) {
+    let view = cluster.status(0).expect("the process is running").view.number();
+    let leader = (usize::try_from(view).expect("the value is within the limit") % REPLICAS)
+        .min(KILLED_REPLICAS.len() - 1);
+    let other = (leader + 1) % KILLED_REPLICAS.len();
+    cluster.kill(&[leader]);
+    wait_for_commit_above(cluster, other, height(cluster, other).expect("the process is running") + 8);
+    cluster.restart(leader);
+}
+
 /// Kills replicas at random moments, and checks that none equivocates and that no acknowledged request is
 /// lost. The recorded traffic must contain a signed statement of each of the given `kinds`.
 #[expect(clippy::print_stdout, reason = "the test prints measurements")]
@@ -185,16 +196,12 @@ fn run_kill_loop(protocol: Protocol, kinds: &[&str]) {
     let engine = cluster.start_engine();
     switch_protocol(&cluster, protocol);
     let wire = start_listener(&mut cluster);
+    // On a fast machine, the kills can be over before a backlog has lasted long enough for a plan.
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for_event("r0", "plan_logged", |_| true);
     let addresses = KILLED_REPLICAS.iter().map(|index| cluster.http_address(*index)).collect();
     let client = OperatorLoop::start(cluster.directory(), addresses);
-    // Keep a leader down until it is replaced. A quick restart would not force a view change.
-    let view = cluster.status(0).expect("the process is running").view.number();
-    let leader = (usize::try_from(view).expect("the value is within the limit") % REPLICAS)
-        .min(KILLED_REPLICAS.len() - 1);
-    let other = (leader + 1) % KILLED_REPLICAS.len();
-    cluster.kill(&[leader]);
-    wait_for_commit_above(&cluster, other, height(&cluster, other).expect("the process is running") + 8);
-    cluster.restart(leader);
+    force_view_change(&mut cluster);
     let (mut choices, mut killed, mut rounds, mut slowest) = (SeededRng(7), 0, 0, Millis::ZERO);
     while killed < kills {
         engine.set_backlog(if rounds % 4 < 2 { BACKLOG_ABOVE_THRESHOLD } else { 0 });
