@@ -211,6 +211,15 @@ advisories:
     scripts/setup deny
     PATH="$PWD/.tools/bin:$PATH" cargo deny --locked check advisories
 
+# Requires micromamba.
+# Check the GitHub Actions workflows and their scripts, and that each step of `nightly` is a recipe
+[group("tools")]
+workflows:
+    scripts/setup workflows
+    PATH="$PWD/.tools/workflows/bin:$PATH" actionlint
+    .tools/workflows/bin/shellcheck .ci/run packaging/build $(find .github -type f -executable)
+    grep '^[a-z]' scripts/nightly.txt | xargs -L 1 {{just_executable()}} --dry-run 2>&1 | { ! grep '^error'; }
+
 # Build the tests and check their queries against `.sqlx` in one pass
 [group("ci")]
 build:
@@ -332,13 +341,16 @@ peers *arguments:
     cd benches/peers && cargo fmt --check && cargo clippy --locked --release -- -D warnings
     benches/peers/run {{arguments}}
 
+# scripts/nightly.txt lists the steps.
 # Run this group, most of `engines` and some of `measure`, and continue after failures (takes a night on two cores)
 [group("nightly")]
 nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long metrics-mixed watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    mapfile -t steps < <(grep '^[a-z]' scripts/nightly.txt)
+    [ "${#steps[@]}" -gt 0 ] || exit 1
+    for step in "${steps[@]}"; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
