@@ -2,8 +2,15 @@
 
 import rig
 from incident import REPLICA_URLS, IncidentTest
+from page import find_blocks
 
 SERVER = "http://127.0.0.1:14319"
+
+
+def watcher_block(fragment):
+    """Returns a block of the watcher's guide, which a replica's file also accepts."""
+    blocks = find_blocks((rig.REPOSITORY / "docs/watch.md").read_text())
+    return next(block.text for block in blocks if fragment in block.text)
 
 
 class Paging(IncidentTest):
@@ -20,8 +27,8 @@ class Paging(IncidentTest):
         (replica / "slack.url").write_text(f"{SERVER}/slack")
         (replica / "heartbeat.url").write_text(f"{SERVER}/heartbeat")
         (replica / "pagerduty.key").write_text("0" * 32)
-        keys = 'page_after = "5s"\n' + self.block("page_links").text + self.block("heartbeat_url_file").text
-        tables = self.block("[[destination]]").text + f'url = "{SERVER}"\n' + self.block("[[route]]").text
+        keys = 'page_after = "5s"\n' + self.block("page_links").text + watcher_block("heartbeat_url_file")
+        tables = watcher_block("[[destination]]") + f'url = "{SERVER}"\n' + watcher_block("[[route]]")
         self.restart_replica("r3", before=keys, after=tables)
         self.exports += f"export QUORATE_REPLICAS={REPLICA_URLS[3]}\n"
 

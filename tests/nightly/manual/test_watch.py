@@ -1,7 +1,9 @@
 """Runs the blocks of docs/watch.md against a real Airflow, and posts the gauges to a real replica."""
 
 import json
+import re
 import sys
+import unittest
 
 import page
 import rig
@@ -25,6 +27,21 @@ series = { source = "watch", name = "quorate_pipeline_failed_attempts", attribut
 statistic = "last"
 when = { above = 1, until = 0 }
 """
+PAGING_TEST = "tests/nightly/manual/test_paging.py"
+# Code is exempt, because it has Airflow's `owner` and the key `tls_certificate`.
+CODE_OR_LINK_TARGET = re.compile(r"```.*?```|`[^`]*`|\]\([^)]*\)", re.DOTALL)
+TERMS_OF_CONSENSUS = re.compile(
+    r"\b(?:replica|quorum|committee|consensus|certificate|certified|epoch|owner|operator|plan|agent|relay"
+    r"|receipt|policy|policies|cluster)s?\b",
+    re.IGNORECASE,
+)
+
+
+class Vocabulary(unittest.TestCase):
+    def test_the_two_pages_for_watching_use_no_term_from_consensus(self):
+        for name in ("scan.md", "watch.md"):
+            prose = CODE_OR_LINK_TARGET.sub(" ", (rig.REPOSITORY / "docs" / name).read_text())
+            self.assertEqual(TERMS_OF_CONSENSUS.findall(prose), [], name)
 
 
 class Watch(page.PageTest):
@@ -72,6 +89,7 @@ class Watch(page.PageTest):
         incidents = json.loads(rig.fetch(f"{WATCHER}/v1/incidents"))["incidents"]
         levels = {incident["key"]: incident["level"] for incident in incidents}
         self.assertEqual(levels, {"pipeline/airflow/orders": "page", "engine/airflow/down": "warning"})
+        self.run_by(PAGING_TEST, "[[destination]]", "[[route]]", "heartbeat_url_file")
         self.finish()
 
     def start_airflow(self):
