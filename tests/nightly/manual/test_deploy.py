@@ -46,8 +46,7 @@ class Deploy(PageTest):
                 "--owner owner.key", {"10.0.0.1": f"127.0.0.{machine + 1}", "acme": party, "ada=": operator}
             )
         self.go_to(0)
-        readme = (rig.REPOSITORY / "README.md").read_text()
-        (self.directory / "policy.toml").write_text(re.search(r"```toml\n(.*?)```", readme, re.DOTALL)[1])
+        self.save("[[policy]]", "policy.toml")
         self.run_block("--policy policy.toml")
         fingerprint = self.fingerprint("quorate root show draft.toml")
         self.run_block("root sign draft.toml", fingerprint)

@@ -5,7 +5,7 @@ import re
 import rig
 from page import PageTest, interrupt
 
-POLICY = re.search(r"```toml\n(.*?)```", (rig.REPOSITORY / "README.md").read_text(), re.DOTALL)[1]
+POLICY = re.search(r"```toml\n(.*?)```", (rig.REPOSITORY / "docs/deploy.md").read_text(), re.DOTALL)[1]
 LOOPBACK = {"10.0.0.1": "127.0.0.1"}
 
 
