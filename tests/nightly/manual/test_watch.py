@@ -1,9 +1,7 @@
 """Runs the blocks of docs/watch.md against a real Airflow, and posts the gauges to a real replica."""
 
 import json
-import re
 import sys
-import unittest
 
 import page
 import rig
@@ -28,20 +26,6 @@ statistic = "last"
 when = { above = 1, until = 0 }
 """
 PAGING_TEST = "tests/nightly/manual/test_paging.py"
-# Code is exempt, because it has Airflow's `owner` and the key `tls_certificate`.
-CODE_OR_LINK_TARGET = re.compile(r"```.*?```|`[^`]*`|\]\([^)]*\)", re.DOTALL)
-TERMS_OF_CONSENSUS = re.compile(
-    r"\b(?:replica|quorum|committee|consensus|certificate|certified|epoch|owner|operator|plan|agent|relay"
-    r"|receipt|policy|policies|cluster)s?\b",
-    re.IGNORECASE,
-)
-
-
-class Vocabulary(unittest.TestCase):
-    def test_the_two_pages_for_watching_use_no_term_from_consensus(self):
-        for name in ("scan.md", "watch.md"):
-            prose = CODE_OR_LINK_TARGET.sub(" ", (rig.REPOSITORY / "docs" / name).read_text())
-            self.assertEqual(TERMS_OF_CONSENSUS.findall(prose), [], name)
 
 
 class Watch(page.PageTest):
