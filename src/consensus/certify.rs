@@ -358,52 +358,60 @@ impl EndorsementCollector {
         if earlier == Some(&endorsement) {
             return Ok(Vec::new());
         }
-        // CERT-6: without a record of the documents of that cycle, this replica cannot judge the endorsement.
-        // It then verifies it only if it may contradict an earlier one from the same peer.
         let is_collecting = self.open.contains_key(&endorsement.subject);
         let is_too_old = !is_collecting && self.is_forgotten(&endorsement.subject);
         if is_too_old && earlier.is_none() {
+            // CERT-6: neither a local document nor an earlier endorsement is left to compare it with.
             return Ok(Vec::new());
         }
 
-        // CERT-7: the pledge signs only the subject and digest, so it is verifiable without the document.
-        let pledged = endorsement.signed_digest_statement(&self.committee);
-        let key = self.committee.key(from);
-        if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
-            return Err(EndorsementError::BadSignature(from));
-        }
+        let pledged = self.verify_pledge(&endorsement)?;
         if let Some(earlier) = earlier
             && earlier.digest != endorsement.digest
         {
-            // The peer has signed two digests for one subject. A few such proofs per peer are enough.
             let evidence =
                 Evidence::from_contradiction(from, earlier.signed_digest_statement(&self.committee), pledged);
-            let mut output = Vec::new();
-            let proven = self.proven.entry(from).or_default();
-            if proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(endorsement.subject.clone()) {
-                output.push(CertificationEvent::Proven(evidence));
-            }
-            // The first endorsement is kept. The second is reported like any other that differs from the
-            // local document.
-            if is_collecting {
-                output.extend(self.count_endorsement(endorsement)?);
-            }
-            return Ok(output);
+            return self.report_equivocation(endorsement, evidence);
         }
         if is_collecting {
             let subject = endorsement.subject.clone();
             let mut output = self.count_endorsement(endorsement)?;
             output.extend(self.certify(&subject));
-            return Ok(output);
+            Ok(output)
+        } else if is_too_old {
+            Ok(Vec::new()) // It was verified only to look for a contradiction.
+        } else if self.is_in_completed_cycle(&endorsement.subject) {
+            Ok(self.report_unmatched_endorsement(endorsement).into_iter().collect())
+        } else {
+            self.buffer_early_endorsement(endorsement);
+            Ok(Vec::new())
         }
-        if is_too_old {
-            return Ok(Vec::new());
+    }
+
+    /// Verifies and returns the signer's pledge, which covers only the subject and digest (rule CERT-7).
+    fn verify_pledge(&self, endorsement: &Endorsement) -> Result<SignedStatement, EndorsementError> {
+        let pledged = endorsement.signed_digest_statement(&self.committee);
+        let key = self.committee.key(endorsement.signer);
+        if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
+            return Err(EndorsementError::BadSignature(endorsement.signer));
         }
-        if self.is_in_completed_cycle(&endorsement.subject) {
-            return Ok(self.report_unmatched_endorsement(endorsement).into_iter().collect());
+        Ok(pledged)
+    }
+
+    /// Reports the `evidence` that a peer has signed two digests for one subject, up to a limit per peer. The
+    /// `second` endorsement is still checked against the local document, if that is collecting signatures.
+    fn report_equivocation(
+        &mut self,
+        second: Endorsement,
+        evidence: Evidence,
+    ) -> Result<Vec<CertificationEvent>, EndorsementError> {
+        let mut output = Vec::new();
+        let proven = self.proven.entry(second.signer).or_default();
+        if proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(second.subject.clone()) {
+            output.push(CertificationEvent::Proven(evidence));
         }
-        self.buffer_early_endorsement(endorsement);
-        Ok(Vec::new())
+        output.extend(self.count_endorsement(second)?);
+        Ok(output)
     }
 
     /// Buffers an endorsement that arrived before this replica derived its document. If the buffer is full,

@@ -43,10 +43,10 @@ impl Appender {
         let head_len = if misalignment == 0 { 0 } else { DIRECT_IO_ALIGNMENT - misalignment };
         let mut unwritten = bytes;
         let mut written_directly = 0;
-        // The file offset after the head must be aligned too. The head and the tail go through the cache.
+        // The head and the tail go through the cache.
         if let Some(direct) = &self.direct
             && bytes.len() >= MIN_DIRECT_WRITE_BYTES
-            && (self.file.metadata()?.len() + head_len as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)
+            && self.is_file_end_aligned_after(head_len)?
         {
             let (head, aligned) = bytes.split_at(head_len);
             self.file.write_all(head)?;
@@ -63,6 +63,11 @@ impl Appender {
         }
         self.file.write_all(unwritten)?;
         Ok(written_directly)
+    }
+
+    /// Returns whether the file would end at an offset that direct I/O accepts, after `bytes` more are appended.
+    fn is_file_end_aligned_after(&self, bytes: usize) -> io::Result<bool> {
+        Ok((self.file.metadata()?.len() + bytes as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64))
     }
 }
 

@@ -274,7 +274,8 @@ impl BatchTracker {
     fn drain_queues(&mut self, deadlines: Deadlines) {
         for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {
-                if outline.missing_batches(&self.store).next().is_none() {
+                let has_all_batches = outline.missing_batches(&self.store).next().is_none();
+                if has_all_batches {
                     self.outputs.push_back(match outline.reassemble(&self.store) {
                         Some(message) => BatchOutput::Deliver(*from, message),
                         None => BatchOutput::Refuse(*from, InputRejection::BatchOutOfBounds),
@@ -287,15 +288,13 @@ impl BatchTracker {
                     continue; // The proposal is obsolete.
                 }
                 let slot = slot_of(block);
-                let queued_blocks = held.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
-                let queued_bytes: usize = queued_blocks.map(Block::size_bytes).sum();
                 let has_expired = matches!(deadlines, Deadlines::CheckAt(now) if deadline <= now);
-                let is_queue_full = held.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES;
-                if !has_expired && !is_queue_full {
+                if !has_expired && !is_queue_full(held) {
                     // Keep waiting for the batch. The later messages must not overtake this one.
                     held.push_front((deadline, outline));
                     break;
                 }
+                // Stop waiting, and ask the peer for the full proposal.
                 let batches = outline.missing_batches(&self.store).collect();
                 self.outputs.push_back(BatchOutput::Refuse(*from, InputRejection::BatchMissing));
                 self.outputs.push_back(BatchOutput::Ask(*from, BatchMessage::Missing { slot, batches }));
@@ -306,4 +305,11 @@ impl BatchTracker {
 
 const fn slot_of(block: &Block) -> Slot {
     Slot { view: block.view(), height: block.height() }
+}
+
+/// Returns whether the messages that wait behind a peer's proposal have reached their limit in number or size.
+fn is_queue_full(held: &VecDeque<(Millis, ProposalOutline)>) -> bool {
+    let queued_blocks = held.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
+    let queued_bytes: usize = queued_blocks.map(Block::size_bytes).sum();
+    held.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES
 }

@@ -96,8 +96,20 @@ impl BatchStore {
         if self.batches.contains_key(&digest) {
             return;
         }
+        let anchors = self.index_anchors(digest, commands);
+        self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
+        let account = self.accounts.entry(submitter).or_default();
+        account.batches.push_back((now.plus(BATCH_TTL), digest));
+        account.commands += commands.len();
+        account.bytes += bytes;
+        self.evict_expired_and_excess(now);
+    }
+
+    /// Adds the anchors of the batch `digest` to the index: its first command, its last one, and one for every
+    /// [`INDEX_INTERVAL_BYTES`] between them. Returns the digests of the commands that were not indexed before.
+    fn index_anchors(&mut self, digest: Digest, commands: &[Command]) -> Vec<Digest> {
         let mut anchors = Vec::new();
-        // The anchors are the first command, the last one, and one in each interval between them.
+        // Start with a full interval, so that the first command is an anchor.
         let mut bytes_since_anchor = INDEX_INTERVAL_BYTES;
         for (index, command) in commands.iter().enumerate() {
             bytes_since_anchor += command.size_bytes();
@@ -112,12 +124,7 @@ impl BatchStore {
                 anchors.push(command.digest());
             }
         }
-        self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
-        let account = self.accounts.entry(submitter).or_default();
-        account.batches.push_back((now.plus(BATCH_TTL), digest));
-        account.commands += commands.len();
-        account.bytes += bytes;
-        self.evict_expired_and_excess(now);
+        anchors
     }
 
     /// Finds the runs in a block's commands, which are stretches that also appear consecutively in a stored

@@ -192,18 +192,23 @@ impl ConductObserver {
 
         // Under load, only a sample of the rounds is timed, which bounds memory.
         if self.rounds.len() < MAX_TIMED_VOTE_ROUNDS {
-            let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
-            let mut awaited = Vec::new();
-            for (peer, votes) in peers {
-                if votes.contains(&vote_key) {
-                    // `VotesAwaited` counts every sampled vote. This one arrived early, so it adds no delay.
-                    self.counts.add(peer, ConductCounter::VotesAwaited, 1);
-                } else {
-                    awaited.push(peer);
-                }
-            }
-            self.rounds.push_back(VoteRound { vote_key, since: now, awaited });
+            self.open_round(now, vote_key);
         }
+    }
+
+    /// Starts timing the peers that have not cast this vote yet, and counts the others as having no delay.
+    fn open_round(&mut self, now: Millis, vote_key: VoteKey) {
+        let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
+        let mut awaited = Vec::new();
+        for (peer, votes) in peers {
+            if votes.contains(&vote_key) {
+                // `VotesAwaited` counts every sampled vote. This one arrived early, so it adds no delay.
+                self.counts.add(peer, ConductCounter::VotesAwaited, 1);
+            } else {
+                awaited.push(peer);
+            }
+        }
+        self.rounds.push_back(VoteRound { vote_key, since: now, awaited });
     }
 
     fn remember_vote(&mut self, peer: ReplicaIndex, vote_key: VoteKey) {

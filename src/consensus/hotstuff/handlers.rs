@@ -187,15 +187,8 @@ impl Machine<HotStuff> {
         }
         let mut timeout = timeout.verify(&self.committee)?.into_inner();
         self.record_statements([SlotStatement::from_timeout(&timeout)], SignatureVerified::Yes);
-        // HS-P2: apply the certificates before checking the view.
-        let high_qc = self.verify_qc(&timeout.high_qc)?;
-        self.apply_qc(&high_qc);
-        timeout.high_qc = high_qc.into_inner();
-        // Drop the TC after use. No signature covers it, so a peer could make the stored timeout arbitrarily
-        // large.
-        if let Some(tc) = timeout.entry.take() {
-            self.apply_tc_if_newer(&tc)?;
-        }
+        // HS-P2: the certificates may advance the view, so apply them before checking it.
+        self.apply_certificates_in(&mut timeout)?;
         // A peer in the same view with an older QC may be waiting for a commit that the other, now idle,
         // replicas have seen.
         let has_older_qc = timeout.high_qc.view < self.protocol.safety.high_qc().get().view;
@@ -211,6 +204,18 @@ impl Machine<HotStuff> {
             return Err(InputRejection::ViewAhead);
         }
         self.protocol.pacemaker.record_timeout(Verified::new_unchecked(timeout));
+        Ok(())
+    }
+
+    /// Verifies and applies the quorum certificate and the timeout certificate (TC) in a timeout message. The
+    /// TC is removed: no signature covers it, so a peer could make the stored timeout arbitrarily large.
+    fn apply_certificates_in(&mut self, timeout: &mut Timeout) -> Result<(), InputRejection> {
+        let high_qc = self.verify_qc(&timeout.high_qc)?;
+        self.apply_qc(&high_qc);
+        timeout.high_qc = high_qc.into_inner();
+        if let Some(tc) = timeout.entry.take() {
+            self.apply_tc_if_newer(&tc)?;
+        }
         Ok(())
     }
 

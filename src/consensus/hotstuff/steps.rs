@@ -47,11 +47,7 @@ impl Machine<HotStuff> {
     /// Returns whether it did.
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.view();
-        if self.protocol.pacemaker.leader(view) != self.me
-            || self.is_signing_disabled()
-            || !self.protocol.safety.may_propose(&self.signer, view)
-            || !self.is_awake()
-        {
+        if !self.should_propose(view) {
             return false;
         }
         let justify = self.protocol.safety.high_qc().clone();
@@ -67,10 +63,7 @@ impl Machine<HotStuff> {
             self.fetch.set_target(&justify);
             return false;
         };
-        // CONS-D3: while certified blocks pile up without a commit, the leader proposes empty ones.
-        let uncommitted_bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
-        let is_piling_up = uncommitted_bytes >= MAX_UNCOMMITTED_BYTES;
-        let payload = if is_piling_up { Payload::default() } else { self.select_payload_after(&path) };
+        let payload = self.select_payload_unless_piling_up(&path);
         let entry_tc = entry.as_ref().map(|tc| tc.get().clone());
         let proposal = self.protocol.safety.propose(&mut self.signer, view, entry_tc, payload);
         let block = Arc::clone(&proposal.block);
@@ -83,6 +76,22 @@ impl Machine<HotStuff> {
         self.protocol.own_proposal = Some(proposal);
         self.protocol.candidate = Some(CandidateProposal { block, justify, entry });
         true
+    }
+
+    /// Returns whether this replica leads `view`, may still sign its proposal, and has something to agree on.
+    fn should_propose(&self, view: View) -> bool {
+        self.protocol.pacemaker.leader(view) == self.me
+            && !self.is_signing_disabled()
+            && self.protocol.safety.may_propose(&self.signer, view)
+            && self.is_awake()
+    }
+
+    /// Selects the commands for a block that extends the uncommitted blocks in `path`. While certified blocks
+    /// pile up without a commit, it selects none (rule CONS-D3).
+    fn select_payload_unless_piling_up(&mut self, path: &[Arc<Block>]) -> Payload {
+        let uncommitted_bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
+        let is_piling_up = uncommitted_bytes >= MAX_UNCOMMITTED_BYTES;
+        if is_piling_up { Payload::default() } else { self.select_payload_after(path) }
     }
 
     /// Votes for the current view's proposal (the candidate), unless this replica has already voted or timed
@@ -112,6 +121,20 @@ impl Machine<HotStuff> {
         };
         self.store_block(&block);
 
+        self.persist_vote(&vote, &justify, entry);
+        self.outputs.push_back(Output::Broadcast(Message::Vote(vote.clone())));
+        self.protocol.votes.add_vote(Verified::new_unchecked(vote));
+        true
+    }
+
+    /// Appends a vote to the journal, with the certificates that a restart needs. `justify` is the quorum
+    /// certificate (QC) in the block, and `entry` the timeout certificate that started the view, if any.
+    fn persist_vote(
+        &mut self,
+        vote: &Vote,
+        justify: &Verified<QuorumCertificate>,
+        entry: Option<Verified<TimeoutCertificate>>,
+    ) {
         // The vote's journal record omits the highest QC if the block already contains it.
         let high_qc = self.protocol.safety.high_qc().get();
         let high_qc = (!high_qc.certifies_same_block(justify.get())).then(|| high_qc.clone());
@@ -120,9 +143,6 @@ impl Machine<HotStuff> {
             None => VoteEntry::Justification,
         };
         self.outputs.push_back(Output::Persist(ConsensusRecord::Vote { vote: vote.clone(), entry, high_qc }));
-        self.outputs.push_back(Output::Broadcast(Message::Vote(vote.clone())));
-        self.protocol.votes.add_vote(Verified::new_unchecked(vote));
-        true
     }
 
     /// Returns the view that a vote for `block` locks (rule HS-V4).

@@ -18,10 +18,11 @@ mod startup;
 mod state;
 
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::transport::{LinkInbox, LinkSender};
 use quorate_consensus::{Input, journal::JournalError};
+use quorate_disk::Disk;
 
 use frame::is_priority_frame;
 pub use frame::{PeerPayload, decode_batch};
@@ -106,25 +107,7 @@ async fn event_loop(
             },
         }
         task.throttle_invalid_sender(&mut inbox);
-        // Handle the other inputs that are ready, but limit how long the outputs have to wait for them.
-        let iteration_start = Instant::now();
-        for _ in 0..MAX_INPUTS_PER_ITERATION {
-            // Alternate between peer messages and application requests, so that neither starves the other.
-            let inbound = if task.is_application_behind() { None } else { inbox.try_recv() };
-            let request = requests.try_recv().ok();
-            let is_idle = inbound.is_none() && request.is_none();
-            if let Some(inbound) = inbound {
-                task.receive(inbound);
-                task.throttle_invalid_sender(&mut inbox);
-            }
-            if let Some(request) = request {
-                task.serve_batch(request, &mut requests)?;
-                task.throttle_invalid_sender(&mut inbox);
-            }
-            if is_idle || iteration_start.elapsed() >= MAX_ITERATION_TIME {
-                break;
-            }
-        }
+        handle_ready_inputs(&mut task, &mut inbox, &mut requests)?;
         if !task.is_application_behind() {
             // This comes after the inputs, which may contain the batches that proposals are waiting for.
             task.batches.handle_timer(task.now());
@@ -132,6 +115,34 @@ async fn event_loop(
         }
         task.flush_outputs()?;
     }
+}
+
+/// Handles the peer messages and application requests that are ready, without waiting for more. It stops at a
+/// limit on their number and on time, because the outputs are sent only afterwards.
+fn handle_ready_inputs<D: Disk>(
+    task: &mut ConsensusTask<D>,
+    inbox: &mut LinkInbox,
+    requests: &mut mpsc::Receiver<ConsensusRequest>,
+) -> Result<(), JournalError> {
+    let iteration_start = Instant::now();
+    for _ in 0..MAX_INPUTS_PER_ITERATION {
+        // Alternate between peer messages and application requests, so that neither starves the other.
+        let inbound = if task.is_application_behind() { None } else { inbox.try_recv() };
+        let request = requests.try_recv().ok();
+        let is_idle = inbound.is_none() && request.is_none();
+        if let Some(inbound) = inbound {
+            task.receive(inbound);
+            task.throttle_invalid_sender(inbox);
+        }
+        if let Some(request) = request {
+            task.serve_batch(request, requests)?;
+            task.throttle_invalid_sender(inbox);
+        }
+        if is_idle || iteration_start.elapsed() >= MAX_ITERATION_TIME {
+            break;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use super::{
         JournalSegmentHeader, MAX_ENTRY_BYTES, RECORD_CHECKSUM_BYTES, RECORD_HEAD_BYTES, RecordChecksum,
         SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
     },
-    recovery::{JournalOpenError, JournalRecovery, file_name, read_all_segments},
+    recovery::{JournalOpenError, JournalRecovery, TornTail, file_name, read_all_segments},
 };
 use quorate_disk::{DIRECT_IO_ALIGNMENT, Disk, DiskError, Salt};
 
@@ -107,9 +107,10 @@ impl<D: Disk> Journal<D> {
         recovery.first_segment = end.salts.first_key_value().map_or(FIRST_SEGMENT, |(first, _)| *first);
         recovery.segments = end.salts.len() as u64;
         let has_marker_file = disk.list()?.iter().any(|name| name == JOURNAL_MARKER_FILE);
-        // JOURNAL-10: the marker file is created after the first sync. It or a removed segment proves that
-        // there once were records.
-        if recovery.entries == 0 && (has_marker_file || recovery.first_segment > FIRST_SEGMENT) {
+        // JOURNAL-10: the marker file is created only after the first sync, and segments are removed only
+        // after later ones have records.
+        let once_had_records = has_marker_file || recovery.first_segment > FIRST_SEGMENT;
+        if once_had_records && recovery.entries == 0 {
             return Err(JournalOpenError::Lost);
         }
         let mut journal = Self {
@@ -130,15 +131,7 @@ impl<D: Disk> Journal<D> {
             fast_hash_threshold: u32::MAX,
         };
 
-        // JOURNAL-6: discard what a crash left behind, which is a segment without a header or a torn write.
-        match (end.headerless_segment, &end.torn) {
-            (Some(headerless), _) => {
-                journal.disk.remove(&file_name(headerless))?;
-                journal.disk.sync_folder()?;
-            }
-            (None, Some(_)) => journal.disk.truncate(&journal.file, journal.offset)?,
-            (None, None) => {}
-        }
+        journal.discard_crash_leftovers(end.headerless_segment, end.torn.as_ref())?;
         recovery.torn = end.torn;
         if segment == NO_SEGMENT {
             journal.create_segment()?;
@@ -152,6 +145,21 @@ impl<D: Disk> Journal<D> {
             journal.create_marker_file()?;
         }
         Ok((journal, recovery))
+    }
+
+    /// Discards what a crash left behind: a last segment without a header, or else a torn write (JOURNAL-6).
+    fn discard_crash_leftovers(
+        &mut self,
+        headerless_segment: Option<u64>,
+        torn: Option<&TornTail>,
+    ) -> Result<(), DiskError> {
+        if let Some(headerless) = headerless_segment {
+            self.disk.remove(&file_name(headerless))?;
+            self.disk.sync_folder()?;
+        } else if torn.is_some() {
+            self.disk.truncate(&self.file, self.offset)?;
+        }
+        Ok(())
     }
 
     /// Enables the fast hash (XXH3) in the checksums of large entries from now on. Releases that only support

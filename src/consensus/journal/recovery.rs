@@ -104,6 +104,16 @@ pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.journal")
 }
 
+impl JournalEnd {
+    /// Returns whether `header` belongs to `segment`, and follows the last valid record without a gap.
+    fn is_continued_by(&self, segment: u64, header: &JournalSegmentHeader) -> bool {
+        let next_sequence = self.sequence + 1;
+        header.segment == segment
+            && header.first_sequence == next_sequence
+            && header.previous == self.last_checksum
+    }
+}
+
 /// Reads all segments in order and calls `visit` for every entry. Returns where the valid records end, or an
 /// error if a segment is missing, damaged or from another journal.
 pub(super) fn read_all_segments<D: Disk>(
@@ -126,15 +136,10 @@ pub(super) fn read_all_segments<D: Disk>(
         }
         let bytes = read_segment_file(disk, &file)?;
         let is_last = segment == last;
-        // A crash can interrupt the creation of the last segment, which has no records yet (JOURNAL-2). It
-        // must follow another segment or be segment 1, because the last one with records is never removed
-        // (JOURNAL-9).
-        let has_no_records = bytes.len() <= SEGMENT_HEADER_BYTES;
-        let lacks_predecessor = segment == first && segment != 1;
-        let may_be_half_created = is_last && has_no_records && !lacks_predecessor;
+        let is_first = segment == first;
         let header = match JournalSegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            Err(HeaderError::Malformed) if may_be_half_created => {
+            Err(HeaderError::Malformed) if is_last && may_be_half_created(segment, is_first, &bytes) => {
                 end.headerless_segment = Some(segment);
                 end.torn = Some(TornTail { file, offset: 0, bytes: bytes.len() as u64 });
                 break;
@@ -151,16 +156,12 @@ pub(super) fn read_all_segments<D: Disk>(
                 expected: Box::new(identity),
             });
         }
-        if segment == first && segment > 1 {
+        if is_first && segment > 1 {
             // JOURNAL-9: the earlier segments were removed, so take their end from this header.
             end.sequence = header.first_sequence.saturating_sub(1);
             end.last_checksum = header.previous;
         }
-        let next_sequence = end.sequence + 1;
-        let continues_journal = header.segment == segment
-            && header.first_sequence == next_sequence
-            && header.previous == end.last_checksum;
-        if !continues_journal {
+        if !end.is_continued_by(segment, &header) {
             return Err(JournalOpenError::Damaged { file, offset: 0, damage: JournalDamage::Discontinuous });
         }
         end.salts.insert(segment, header.salt);
@@ -168,6 +169,14 @@ pub(super) fn read_all_segments<D: Disk>(
         classify_tail(&mut end, &bytes, file, &header.salt, is_last)?;
     }
     Ok(end)
+}
+
+/// Returns whether a crash may have interrupted the creation of the last segment (JOURNAL-2). It then has no
+/// records. It is also not the only one left after pruning, which keeps the last records (JOURNAL-9).
+const fn may_be_half_created(segment: u64, is_first: bool, bytes: &[u8]) -> bool {
+    let has_no_records = bytes.len() <= SEGMENT_HEADER_BYTES;
+    let lacks_predecessor = is_first && segment != 1;
+    has_no_records && !lacks_predecessor
 }
 
 /// Reads records until the next bytes are not the expected record (JOURNAL-5). Calls `visit` for each, and

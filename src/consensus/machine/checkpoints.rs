@@ -132,19 +132,21 @@ where
         match self.checkpoints.count_vote(vote.clone()) {
             TallyOutcome::Added | TallyOutcome::Duplicate => {}
             TallyOutcome::Contradiction => {
-                // CONS-Y1: two different checkpoint votes for one height are evidence.
-                let second = vote.get();
-                if let Some(first) = self.checkpoints.vote_of(second.voter, second.checkpoint.height)
-                    && let Some(evidence) =
-                        self.equivocation_detector.conflicting_checkpoint_evidence(first, second)
-                {
-                    self.outputs.push_back(Output::Evidence(Box::new(evidence)));
-                }
+                self.report_conflicting_checkpoint_vote(vote.get());
                 return Err(InputRejection::SecondCheckpoint);
             }
         }
         self.resolve_checkpoints();
         Ok(())
+    }
+
+    /// Outputs evidence against a voter whose `second` vote differs from its first for that height (CONS-Y1).
+    fn report_conflicting_checkpoint_vote(&mut self, second: &CheckpointVote) {
+        if let Some(first) = self.checkpoints.vote_of(second.voter, second.checkpoint.height)
+            && let Some(evidence) = self.equivocation_detector.conflicting_checkpoint_evidence(first, second)
+        {
+            self.outputs.push_back(Output::Evidence(Box::new(evidence)));
+        }
     }
 
     /// Handles a certified checkpoint. If its height is already committed, it is compared with the local
@@ -245,9 +247,9 @@ where
     ) -> Result<(), InputRejection> {
         match self.transfer.receive_chunks(from, chunks) {
             // `Yes` means that a missing chunk was stored, and `Again` that all chunks were already known.
-            ChunkResponseOutcome::Yes | ChunkResponseOutcome::Again => {}
+            ChunkResponseOutcome::Stored | ChunkResponseOutcome::NothingNew => {}
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
-            ChunkResponseOutcome::False => return Err(InputRejection::FalseChunk),
+            ChunkResponseOutcome::InvalidProof => return Err(InputRejection::FalseChunk),
         }
         if let Some((checkpoint, snapshot)) = self.transfer.take_completed_snapshot() {
             self.install_checkpoint(checkpoint, snapshot);

@@ -229,17 +229,20 @@ impl Mempool {
         // command's table writes complete.
         for command in commands {
             if let Some(arrival_number) = self.recent.arrival_number(&command.digest()) {
-                // A recent command that is in no queue is committed.
+                // The command is known. If it is in no queue any more, it is committed.
                 if self.position_of(arrival_number).is_none() {
                     admissions.committed.push(command.digest());
                 }
-            } else if !admissions.is_full {
-                let admission = self.push(submitter, CommandClass::Own, command);
-                if admission == MempoolAdmission::Full {
-                    admissions.is_full = true;
-                } else {
-                    admissions.new += 1;
-                }
+                continue;
+            }
+            if admissions.is_full {
+                continue; // The rest of the batch is only searched for committed commands.
+            }
+            let admission = self.push(submitter, CommandClass::Own, command);
+            if admission == MempoolAdmission::Full {
+                admissions.is_full = true;
+            } else {
+                admissions.new += 1;
             }
         }
         // If only a part of the batch was queued, it must not keep the whole batch's buffer allocated.

@@ -168,8 +168,9 @@ impl Agreement for Machine<Pbft> {
                 self.rebroadcast_oldest_commands();
             }
             // A submitter's share of the blocks can be judged only while blocks are being committed.
+            let can_judge_shares = !progress.is_stuck;
             let is_primary_unfair =
-                progress.has_censored_submitter || (!progress.is_stuck && self.check_fairness(now));
+                progress.has_censored_submitter || (can_judge_shares && self.check_fairness(now));
             if is_primary_unfair {
                 self.reset_command_waits();
                 self.give_up_on_view(now);

@@ -17,7 +17,7 @@ use crate::{
         vote::Vote,
     },
 };
-use quorate_types::{Millis, ReplicaIndex, StatementKind};
+use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
     pub(super) fn handle_pbft(
@@ -75,30 +75,18 @@ impl Machine<Pbft> {
         }
         self.handle_vote(now, from, StatementKind::Prepare, prepare)?;
         if view != self.protocol.view || !self.accepts_height(height) {
+            // The proposal is for a past view or an obsolete height.
             return Ok(());
         }
         if height <= self.protocol.high_qc.get().height {
             // PBFT-N5: this height is already decided, but the proposal may carry the block that is missing.
-            if self.protocol.decided.get(&height).is_some_and(|decided| decided.get().block == block.id()) {
+            if self.is_decided(&block) {
                 self.store_block(&block);
                 self.commit_decided();
             }
             return Ok(());
         }
-        // If the new-view message requires a block at this height, only that block is valid. Otherwise the
-        // primary must have created the block in this view.
-        match self.protocol.reproposal {
-            Some((required_height, required_block)) if required_height == height => {
-                if required_block != block.id() {
-                    return Err(InvalidProposal::NotSelected.into());
-                }
-            }
-            Some(_) | None => {
-                if block.view() != view || block.proposer() != leader {
-                    return Err(InvalidProposal::NotTheLeader(block.proposer()).into());
-                }
-            }
-        }
+        self.check_block_origin(&block, view, leader)?;
         match self.protocol.proposals.get(&height) {
             // A retransmission is harmless, but a primary may propose only one block per slot.
             Some(known) if known.id() == block.id() => Ok(()),
@@ -112,7 +100,36 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Verifies and counts a prepare or commit vote for an uncommitted height in the current view.
+    /// Checks that `leader` may propose this block in `view`. If the new-view message requires a block at this
+    /// height, only that block is valid. Otherwise the leader must have created the block in this view.
+    fn check_block_origin(
+        &self,
+        block: &Block,
+        view: View,
+        leader: ReplicaIndex,
+    ) -> Result<(), InvalidProposal> {
+        match self.protocol.reproposal {
+            Some((required_height, required_block)) if required_height == block.height() => {
+                if required_block != block.id() {
+                    return Err(InvalidProposal::NotSelected);
+                }
+            }
+            Some(_) | None => {
+                if block.view() != view || block.proposer() != leader {
+                    return Err(InvalidProposal::NotTheLeader(block.proposer()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether this replica holds a quorum's decision for this block.
+    fn is_decided(&self, block: &Block) -> bool {
+        self.protocol.decided.get(&block.height()).is_some_and(|decided| decided.get().block == block.id())
+    }
+
+    /// Counts a prepare or commit vote if it is for an uncommitted height in the current view. Replies to the
+    /// sender if the two replicas disagree about the view.
     fn handle_vote(
         &mut self,
         now: Millis,
@@ -140,6 +157,11 @@ impl Machine<Pbft> {
         if !self.accepts_height(vote.height) {
             return Err(InputRejection::ViewAhead);
         }
+        self.verify_and_count_vote(kind, vote)
+    }
+
+    /// Verifies a vote, checks it for equivocation, and counts it. A vote that is already counted is skipped.
+    fn verify_and_count_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), InputRejection> {
         let is_prepare = kind == StatementKind::Prepare;
         let votes = if is_prepare { &self.protocol.prepares } else { &self.protocol.commits };
         if votes.contains_vote(&vote) {
@@ -189,14 +211,8 @@ impl Machine<Pbft> {
 
     /// Stores a missing block that a quorum has decided, or that a new view may have to propose again.
     fn handle_block(&mut self, from: ReplicaIndex, block: &Arc<Block>) -> Result<(), InputRejection> {
-        let is_decided = self
-            .protocol
-            .decided
-            .get(&block.height())
-            .is_some_and(|decided| decided.get().block == block.id());
-        let mut prepared_blocks =
-            self.protocol.view_changes.values().filter_map(|change| change.get().prepared.as_ref());
-        if !is_decided && !prepared_blocks.any(|prepared| prepared.certificate.block == block.id()) {
+        let is_decided = self.is_decided(block);
+        if !is_decided && !self.is_prepared_in_view_change(block) {
             return Err(InputRejection::Unsolicited);
         }
         if !has_unsigned_parent_reference(block) {
@@ -212,6 +228,13 @@ impl Machine<Pbft> {
         }
         self.commit_decided();
         Ok(())
+    }
+
+    /// Returns whether a stored view change names this block as prepared.
+    fn is_prepared_in_view_change(&self, block: &Block) -> bool {
+        let changes = self.protocol.view_changes.values();
+        let mut prepared_blocks = changes.filter_map(|change| change.get().prepared.as_ref());
+        prepared_blocks.any(|prepared| prepared.certificate.block == block.id())
     }
 
     /// Commits the blocks in a fetch response, each of which has its own certificate (rule CONS-F1).

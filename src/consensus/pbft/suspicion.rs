@@ -63,24 +63,28 @@ impl Machine<Pbft> {
         }
         let by_sender = &mut self.protocol.suspicions.newest;
         // A repeated suspicion was verified before, and only renews its time.
-        if by_sender.get(&from).is_none_or(|(known, _)| *known != suspicion) {
+        let is_repeated = by_sender.get(&from).is_some_and(|(known, _)| *known == suspicion);
+        if !is_repeated {
             check_signature(&self.committee, from, &suspicion_bytes(&self.committee, view), &signature)?;
         }
         by_sender.insert(from, (suspicion, now));
-        let Pbft { suspicions, timers, .. } = &self.protocol;
-        let suspecting_peers =
-            suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
-        // A replica that only joins the others may have no timer running, so it repeats its suspicion when
-        // they repeat theirs, at most once per timeout.
-        let is_due = suspicions
-            .last_suspicion_time(self.me, view)
-            .is_none_or(|at| at.plus(timers.base_timeout()) <= now);
-        let includes_honest_peer = suspecting_peers >= self.committee.size().weak_quorum();
-        if includes_honest_peer && is_due {
+        if self.should_join_suspicion(now, view) {
             self.broadcast_suspicion(now, view);
         }
         self.change_view_if_quorum_suspects(now, view);
         Ok(())
+    }
+
+    /// Returns whether this replica should send its own suspicion for `view`, because f + 1 peers have. It may
+    /// have no timer running, so it repeats its suspicion when they repeat theirs, at most once per timeout.
+    fn should_join_suspicion(&self, now: Millis, view: View) -> bool {
+        let Pbft { suspicions, timers, .. } = &self.protocol;
+        let suspecting_peers =
+            suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
+        let includes_honest_peer = suspecting_peers >= self.committee.size().weak_quorum();
+        let last_sent = suspicions.last_suspicion_time(self.me, view);
+        let is_due = last_sent.is_none_or(|at| at.plus(timers.base_timeout()) <= now);
+        includes_honest_peer && is_due
     }
 
     /// Starts a view change on proof that a quorum wants a later view (rule PBFT-V7). The proof is not

@@ -176,8 +176,9 @@ impl Machine<Pbft> {
         change: ViewChange,
     ) -> Result<(), InputRejection> {
         let known = self.protocol.view_changes.get(&change.sender).map(Verified::get);
-        // Only each sender's newest request for a future view is kept.
-        if change.view <= self.protocol.view || known.is_some_and(|known| known.view >= change.view) {
+        let is_for_future_view = change.view > self.protocol.view;
+        let is_newest_from_sender = known.is_none_or(|known| known.view < change.view);
+        if !is_for_future_view || !is_newest_from_sender {
             if known == Some(&change) {
                 // The view change was resent, so retry the request for its block in case that was lost.
                 self.request_prepared_block(from, &change);
@@ -185,7 +186,7 @@ impl Machine<Pbft> {
             return Ok(());
         }
         let change = change.verify(&self.committee)?;
-        let ViewChange { view, decided, prepared, sender, signature } = change.get();
+        let ViewChange { view, decided, sender, .. } = change.get();
         if *sender == self.me {
             // CONS-R2: this replica's newest journaled view change is already in the table, so this one is
             // missing from the journal.
@@ -193,7 +194,17 @@ impl Machine<Pbft> {
             return Ok(());
         }
 
-        // Check all its signatures for equivocation, and for votes that this replica's journal lacks.
+        self.inspect_signatures_in(change.get());
+        self.apply_qc(&Verified::new_unchecked(decided.clone()));
+        self.request_prepared_block(from, change.get());
+        self.protocol.view_changes.insert(change.get().sender, change);
+        Ok(())
+    }
+
+    /// Checks the signatures in a verified view change for equivocation, and for votes of this replica that its
+    /// journal lacks.
+    fn inspect_signatures_in(&mut self, change: &ViewChange) {
+        let ViewChange { view, decided, prepared, sender, signature } = change;
         let signed = SlotStatement::new(
             StatementKind::ViewChange,
             Slot::for_view(*view),
@@ -210,10 +221,6 @@ impl Machine<Pbft> {
             );
         }
         self.detect_lost_journal_in_qc(StatementKind::Commit, decided);
-        self.apply_qc(&Verified::new_unchecked(decided.clone()));
-        self.request_prepared_block(from, change.get());
-        self.protocol.view_changes.insert(change.get().sender, change);
-        Ok(())
     }
 
     /// Requests the prepared block that `change` names, if this replica is the primary of the requested view
@@ -238,8 +245,8 @@ impl Machine<Pbft> {
     pub(super) fn try_start_view(&mut self) -> bool {
         let view = self.protocol.target_view();
         let size = self.committee.size();
-        // The target view equals the current one unless this replica has requested a view change.
-        if view == self.protocol.view || self.primary(view) != self.me || self.is_signing_disabled() {
+        let has_requested_view_change = view != self.protocol.view;
+        if !has_requested_view_change || self.primary(view) != self.me || self.is_signing_disabled() {
             return false;
         }
         let changes =

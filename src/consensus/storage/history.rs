@@ -351,14 +351,7 @@ impl<D: Disk> ConsensusHistory<D> {
         let proofs = ProofTree::from_leaves(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
         let notes = self.copy_application_records(staged)?;
 
-        // Copy the blocks above the checkpoint, because their segments will be removed.
-        let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
-        let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
-        for (block, certificate) in committed.chain(uncommitted) {
-            let piece = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
-            let location = self.append_checkpoint_part(&piece)?;
-            self.archive.move_block(&block, location);
-        }
+        self.copy_blocks(committed, &restated.uncommitted)?;
         self.append_checkpoint_part(&match restated.safety.clone() {
             ProtocolSafetyState::HotStuff(safety) => CheckpointRecordPart::HotStuff(safety),
             ProtocolSafetyState::Pbft(safety) => CheckpointRecordPart::Pbft(safety),
@@ -373,15 +366,35 @@ impl<D: Disk> ConsensusHistory<D> {
             proofs,
             is_sent: false,
         });
-        // Each later snapshot counts the notes that precede it. Those that preceded this snapshot have just
-        // been replaced by the ones that were saved with it.
-        for later in &mut self.pending_snapshots {
-            let notes_between = later.notes_before.saturating_sub(staged.notes_before);
-            later.notes_before = staged.notes.len() + notes_between;
-        }
+        self.renumber_notes_after(staged);
         self.notes = notes;
         self.prune_old_segments()?;
         Ok(true)
+    }
+
+    /// Copies the blocks above a checkpoint into its record, because their segments will be removed.
+    fn copy_blocks(
+        &mut self,
+        committed: Vec<CommittedBlock>,
+        uncommitted: &[Arc<Block>],
+    ) -> Result<(), JournalError> {
+        let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
+        let uncommitted = uncommitted.iter().map(|block| (Arc::clone(block), None));
+        for (block, certificate) in committed.chain(uncommitted) {
+            let piece = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
+            let location = self.append_checkpoint_part(&piece)?;
+            self.archive.move_block(&block, location);
+        }
+        Ok(())
+    }
+
+    /// Corrects each pending snapshot's count of the application's records (notes) that precede it. The notes
+    /// from before the `written` snapshot have just been replaced by those that were saved with it.
+    fn renumber_notes_after(&mut self, written: &PendingSnapshot) {
+        for later in &mut self.pending_snapshots {
+            let notes_between = later.notes_before.saturating_sub(written.notes_before);
+            later.notes_before = written.notes.len() + notes_between;
+        }
     }
 
     /// Copies the application's own journal records into a new checkpoint record: those that were saved with
@@ -435,30 +448,36 @@ impl<D: Disk> ConsensusHistory<D> {
             if restart_points <= MIN_RESTART_POINTS {
                 break;
             }
-            // While the journal is complete, its oldest restart point is the first block, which is not a record.
-            let (oldest_record, second_oldest) = if self.is_complete {
-                (None, &self.checkpoint_records[0])
-            } else {
-                (self.checkpoint_records.front(), &self.checkpoint_records[1])
-            };
-            let application_needs_oldest =
-                self.keep_above.is_some_and(|above| above < second_oldest.checkpoint.height());
-            let oldest_segment = oldest_record.map_or(0, |record| record.segment);
-            let is_within_size_limit = self.journal.max_bytes_from_segment(oldest_segment) <= MAX_KEPT_BYTES;
-            if application_needs_oldest && is_within_size_limit && restart_points <= MAX_KEPT_CHECKPOINTS {
+            if self.application_needs_oldest_restart_point() && restart_points <= MAX_KEPT_CHECKPOINTS {
                 break;
             }
-            let peer_downloads_oldest = oldest_record.is_some_and(|record| record.is_sent);
+            let peer_downloads_oldest = self.oldest_restart_record().is_some_and(|record| record.is_sent);
             if peer_downloads_oldest && restart_points <= MAX_CHECKPOINTS_DURING_TRANSFER {
                 self.retained_for_peers = restart_points - MIN_RESTART_POINTS;
                 break;
             }
             if self.is_complete {
+                // The oldest restart point is the first block.
                 self.is_complete = false;
             } else {
                 self.checkpoint_records.pop_front();
             }
         }
+    }
+
+    /// Returns the checkpoint record of the oldest restart point, or `None` if that point is the first block.
+    fn oldest_restart_record(&self) -> Option<&StoredCheckpointRecord> {
+        if self.is_complete { None } else { self.checkpoint_records.front() }
+    }
+
+    /// Returns whether the application needs blocks from before the second oldest restart point, and keeping
+    /// them stays within the size limit. There must be at least two restart points.
+    fn application_needs_oldest_restart_point(&self) -> bool {
+        let second_oldest =
+            if self.is_complete { &self.checkpoint_records[0] } else { &self.checkpoint_records[1] };
+        let is_needed = self.keep_above.is_some_and(|above| above < second_oldest.checkpoint.height());
+        let oldest_segment = self.oldest_restart_record().map_or(0, |record| record.segment);
+        is_needed && self.journal.max_bytes_from_segment(oldest_segment) <= MAX_KEPT_BYTES
     }
 
     /// Removes the journal segments before the oldest checkpoint record that is still needed. A failed
@@ -525,10 +544,7 @@ impl<D: Disk> ConsensusHistory<D> {
             record.checkpoint.height() == height && record.checkpoint.checkpoint().state.root() == root
         });
         let Some(record) = record else {
-            let asked = CatchUpRequest::Chunks(*request);
-            let newer = self.checkpoint_records.back().filter(|newest| newest.checkpoint.height() > height);
-            let gone = newer.map(|record| PrunedResponse { asked, checkpoint: record.checkpoint.clone() });
-            return Ok(gone.map_or(PeerAnswer::Nothing, PeerAnswer::Gone));
+            return Ok(self.answer_for_missing_snapshot(request));
         };
         // This protects the snapshot from the next pruning.
         record.is_sent = true;
@@ -550,6 +566,17 @@ impl<D: Disk> ConsensusHistory<D> {
             return Ok(PeerAnswer::Nothing);
         }
         Ok(PeerAnswer::Chunks(ChunkResponse { height, root, first, chunks }))
+    }
+
+    /// Answers a request for a snapshot that is not stored, by offering the newest checkpoint if that is newer.
+    fn answer_for_missing_snapshot(&self, request: &ChunkRequest) -> PeerAnswer {
+        match self.checkpoint_records.back() {
+            Some(newest) if newest.checkpoint.height() > request.height => PeerAnswer::Gone(PrunedResponse {
+                asked: CatchUpRequest::Chunks(*request),
+                checkpoint: newest.checkpoint.clone(),
+            }),
+            Some(_) | None => PeerAnswer::Nothing,
+        }
     }
 
     /// Reads the next page of committed blocks above a height, lowest first. The result is empty if `above`

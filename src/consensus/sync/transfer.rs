@@ -70,13 +70,13 @@ struct TransferPeerStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkResponseOutcome {
     /// At least one missing chunk was stored.
-    Yes,
+    Stored,
     /// The response contained no new chunks.
-    Again,
+    NothingNew,
     /// The chunks were not requested from this peer.
     Unsolicited,
     /// A chunk does not match the certified snapshot.
-    False,
+    InvalidProof,
 }
 
 impl StateTransfer {
@@ -150,9 +150,8 @@ impl StateTransfer {
         self.target.as_ref()?.awaited.map(|awaited| awaited.deadline)
     }
 
-    /// Stores the snapshot chunks in a peer's response. Returns `Yes` if it had a missing chunk, which makes
-    /// the next request due immediately, `Again` if it had nothing new, and `False` if a chunk's proof is
-    /// invalid.
+    /// Verifies and stores the snapshot chunks in a peer's response. If any of them was missing, the next
+    /// request becomes due immediately.
     pub(crate) fn receive_chunks(
         &mut self,
         from: ReplicaIndex,
@@ -160,14 +159,13 @@ impl StateTransfer {
     ) -> ChunkResponseOutcome {
         let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
-        // The response must be for this snapshot, and from a peer that has been asked.
-        if (answer.height, answer.root) != (checkpoint.height, checkpoint.state.root())
-            || !target.peers.contains_key(&from)
-        {
+        let is_for_this_snapshot =
+            answer.height == checkpoint.height && answer.root == checkpoint.state.root();
+        if !is_for_this_snapshot || !target.peers.contains_key(&from) {
             return ChunkResponseOutcome::Unsolicited;
         }
 
-        let mut outcome = ChunkResponseOutcome::Again;
+        let mut outcome = ChunkResponseOutcome::NothingNew;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(index) = answer.first.checked_add(offset) else { break };
             let slot = usize::try_from(index).ok().and_then(|index| target.chunks.get_mut(index));
@@ -175,12 +173,12 @@ impl StateTransfer {
             let Some(slot) = slot.filter(|slot| slot.is_none()) else { continue };
             if !chunk.is_chunk_of(&checkpoint.state, index) {
                 target.peers.entry(from).or_default().failures += 1;
-                return ChunkResponseOutcome::False;
+                return ChunkResponseOutcome::InvalidProof;
             }
             *slot = Some(chunk.bytes);
-            outcome = ChunkResponseOutcome::Yes;
+            outcome = ChunkResponseOutcome::Stored;
         }
-        if outcome == ChunkResponseOutcome::Yes {
+        if outcome == ChunkResponseOutcome::Stored {
             target.awaited = None;
             target.open_requests.remove(&from);
             // The peer still has this snapshot, so its offer of a newer one no longer counts.
@@ -314,7 +312,7 @@ mod tests {
             assert!(transfer.next_request(Millis::ZERO).is_none(), "one request at a time");
             assert_eq!(
                 transfer.receive_chunks(peer, honest_response(&request, 2)),
-                ChunkResponseOutcome::Yes
+                ChunkResponseOutcome::Stored
             );
             asked.push(peer.as_u16());
         }
@@ -339,14 +337,14 @@ mod tests {
             match peer.as_u16() {
                 1 => assert_eq!(
                     transfer.receive_chunks(peer, invalid_response(&request)),
-                    ChunkResponseOutcome::False
+                    ChunkResponseOutcome::InvalidProof
                 ),
                 2 => {}
                 _ => {
                     honest_answers += 1;
                     assert_eq!(
                         transfer.receive_chunks(peer, honest_response(&request, 1)),
-                        ChunkResponseOutcome::Yes
+                        ChunkResponseOutcome::Stored
                     );
                 }
             }
@@ -379,12 +377,12 @@ mod tests {
         let beyond = ChunkRequest { first: u32::MAX, ..request };
         let beyond =
             ChunkResponse { first: u32::MAX, ..honest_response(&ChunkRequest { first: 0, ..beyond }, 2) };
-        assert_eq!(transfer.receive_chunks(peer, beyond), ChunkResponseOutcome::Again);
+        assert_eq!(transfer.receive_chunks(peer, beyond), ChunkResponseOutcome::NothingNew);
         assert_eq!(transfer.progress().expect("a target").here, 0);
-        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 3)), ChunkResponseOutcome::Yes);
+        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 3)), ChunkResponseOutcome::Stored);
         assert_eq!(
             transfer.receive_chunks(peer, honest_response(&request, 3)),
-            ChunkResponseOutcome::Again,
+            ChunkResponseOutcome::NothingNew,
             "a late duplicate is ignored"
         );
         assert_eq!(transfer.progress().expect("a target").here, 3);
@@ -427,7 +425,7 @@ mod tests {
                 && !transfer.record_response_without_chunks(peer, &request),
             "each request admits one response"
         );
-        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 1)), ChunkResponseOutcome::Yes);
+        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 1)), ChunkResponseOutcome::Stored);
         transfer.record_pruned(ReplicaIndex::new(2), &checkpoint(28));
         assert_eq!(target(&transfer), 20, "replica 1 withdrew its offer by delivering a chunk");
     }

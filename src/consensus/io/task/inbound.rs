@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use super::{frame::PeerPayload, state::ConsensusTask};
 use crate::transport::{InboundFrame, LinkInbox, SendPriority};
-use quorate_consensus::{Input, Message, batches::BatchOutput, certify::MAX_SUBJECT_NAME_BYTES};
+use quorate_consensus::{
+    Input, Message,
+    batches::BatchOutput,
+    certify::{Endorsement, MAX_SUBJECT_NAME_BYTES},
+};
 use quorate_disk::Disk;
-use quorate_types::ConductCounter;
+use quorate_types::{ConductCounter, ReplicaIndex};
 
 /// The cooldown during which nothing is read from a peer that sent an invalid message (rule CONS-L2). It
 /// limits such a peer to 100 messages per second, each costing at most the signature checks of a few
@@ -32,26 +36,10 @@ impl<D: Disk> ConsensusTask<D> {
             Ok(PeerPayload::Consensus(message)) => self.batches.receive(self.now(), from, message),
             Ok(PeerPayload::Batch(message)) => self.batches.handle(self.now(), from, message),
             Ok(PeerPayload::Endorsement(endorsement)) => {
-                // The queue limits only the number of endorsements, so their size is limited here.
                 if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
-                    self.record_invalid_message(from, ConductCounter::RefusedMalformed);
-                    return self.count_rejection(
-                        from,
-                        "long_name",
-                        "a peer sent an endorsement (a signature for a certificate) whose subject name \
-                             is too long",
-                    );
+                    return self.reject_long_subject_name(from);
                 }
-                let is_queued = self.backlog.push_endorsement(from, endorsement);
-                if !is_queued {
-                    self.refused.add(from, ConductCounter::RefusedUntimely, 1);
-                    self.count_rejection(
-                        from,
-                        "endorsements",
-                        "too many endorsements (signatures for certificates) from this peer are \
-                             waiting to be processed",
-                    );
-                }
+                self.queue_endorsement(from, endorsement);
             }
             Err(error) => {
                 self.record_invalid_message(from, ConductCounter::RefusedMalformed);
@@ -60,6 +48,30 @@ impl<D: Disk> ConsensusTask<D> {
             }
         }
         self.handle_batch_outputs();
+    }
+
+    /// Rejects an endorsement with an oversized name. The queue limits only their number, and not their size.
+    fn reject_long_subject_name(&mut self, from: ReplicaIndex) {
+        self.record_invalid_message(from, ConductCounter::RefusedMalformed);
+        self.count_rejection(
+            from,
+            "long_name",
+            "a peer sent an endorsement (a signature for a certificate) whose subject name is too long",
+        );
+    }
+
+    /// Queues a peer's endorsement for the application, or rejects it if too many from that peer are waiting.
+    fn queue_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) {
+        let is_queued = self.backlog.push_endorsement(from, endorsement);
+        if !is_queued {
+            self.refused.add(from, ConductCounter::RefusedUntimely, 1);
+            self.count_rejection(
+                from,
+                "endorsements",
+                "too many endorsements (signatures for certificates) from this peer are \
+                 waiting to be processed",
+            );
+        }
     }
 
     /// Handles the outputs of the layer that replaces command batches with digests: delivers peer messages to

@@ -132,8 +132,8 @@ impl<D: Disk> ConsensusTask<D> {
             .iter()
             .map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message)))
             .collect();
-        // All peers get the same bytes, so the message is encoded only once.
         if outlines.iter().all(|(_, outline)| outline.is_none()) {
+            // No peer gets an outline, so encode the full message once for all of them.
             return self.queue_frame(None, PeerPayload::Consensus(message), class);
         }
         for (peer, outline) in outlines {

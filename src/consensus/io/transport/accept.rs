@@ -25,7 +25,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use super::{
     HANDSHAKE_TIMEOUT,
     error::{FrameError, LinkError},
-    frame::{FrameReader, HEADER_BYTES, LinkFrame, encode_frame},
+    frame::{FrameReader, HEADER_BYTES, LinkFrame, ProcessId, encode_frame},
     inbox::InboxClosedError,
     shared::{PeerLinkState, SharedLinkState, lock},
 };
@@ -108,19 +108,41 @@ async fn handle_connection(
 ) {
     let opened = timeout(HANDSHAKE_TIMEOUT, InboundConnection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
-    let (mut connection, hello_check) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
-        Ok(Some(opened)) => opened,
+    match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
+        Ok(HandshakeOutcome::Connected(mut connection)) => {
+            // A replica that has left the committee accepts connections, but has no peers.
+            let Some(peer) = shared.peer(connection.from) else { return };
+            let error = connection.serve_until_replaced(&shared, peer).await;
+            peer.record_error(&error);
+        }
+        Ok(HandshakeOutcome::BadHello(connection, error)) => {
+            if let Some(peer) = shared.peer(connection.from) {
+                peer.record_error(&error);
+            }
+        }
         // A probe only needs the response to its hello.
-        Ok(None) => return,
-        Err(error) => return shared.record_refusal(&error),
-    };
-    // A replica that has left the committee accepts connections, but has no peers.
-    let Some(peer) = shared.peer(connection.from) else { return };
-    if let Err(error) = hello_check {
-        return peer.record_error(&error);
+        Ok(HandshakeOutcome::Probe) => {}
+        Err(error) => shared.record_refusal(&error),
     }
-    let error = connection.serve_until_replaced(&shared, peer).await;
-    peer.record_error(&error);
+}
+
+/// The result of a handshake with an authenticated remote side.
+enum HandshakeOutcome {
+    /// A member of the committee sent a hello that matches this replica's.
+    Connected(InboundConnection),
+    /// A member of the committee sent an invalid or different hello.
+    BadHello(InboundConnection, LinkError),
+    /// The connection only queries this replica.
+    Probe,
+}
+
+/// The verdict on the remote side's hello frame.
+enum HelloOutcome {
+    Accepted,
+    /// The hello is invalid, or names another protocol version, cluster or epoch.
+    Rejected(LinkError),
+    /// The connection only queries this replica.
+    Probe,
 }
 
 struct InboundConnection {
@@ -131,52 +153,31 @@ struct InboundConnection {
 
 impl InboundConnection {
     /// Performs the TLS handshake and exchanges hello frames, which name the protocol version, cluster and
-    /// epoch. Returns the connection, along with an error if the peer's hello is invalid or differs from this
-    /// replica's. Returns `None` if the connection is a probe, which only queries this replica.
+    /// epoch.
     async fn open(
         shared: &SharedLinkState,
         acceptor: &TlsAcceptor,
         tcp: TcpStream,
-    ) -> Result<Option<(Self, Result<(), LinkError>)>, LinkError> {
+    ) -> Result<HandshakeOutcome, LinkError> {
         tcp.set_nodelay(true)?;
         let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
         let (_, session) = stream.get_ref();
         let key = tls::peer_key(session.peer_certificates()).ok_or(LinkError::Closed)?;
-        // A key that is not in the committee belongs to a member of an earlier epoch.
-        let from = shared.committee.index_of(&key);
+        let member = shared.committee.index_of(&key);
         let mut reader = FrameReader::default();
-        let their_greeting = match reader.read_greeting(&mut stream).await {
-            Ok(theirs) => Ok(theirs),
-            // The peer is authenticated, so an invalid frame is recorded for it instead of as a refusal.
-            Err(invalid @ LinkError::Frame(_)) => Err(invalid),
-            Err(disconnected) => return Err(disconnected),
-        };
-
-        // TRANSPORT-3: the response names the last process that used the peer's key, to reveal a duplicate
-        // key.
-        let previous_process = match &their_greeting {
-            Ok(theirs) if theirs.hello == shared.hello => {
-                let peer = from.and_then(|from| shared.peer(from));
-                peer.and_then(|peer| peer.record_process(theirs.process))
+        let hello = exchange_hellos(shared, member, &mut stream, &mut reader).await?;
+        match (hello, member) {
+            (HelloOutcome::Probe, _) => Ok(HandshakeOutcome::Probe),
+            (HelloOutcome::Accepted, Some(from)) => {
+                Ok(HandshakeOutcome::Connected(Self { from, stream, reader }))
             }
-            Ok(_) | Err(_) => None,
-        };
-        // Always reply, so that the remote side can see what differs.
-        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(previous_process)))).await?;
-        stream.flush().await?;
-
-        let is_probe = their_greeting.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
-        let hello_check = match their_greeting {
-            Ok(theirs) if theirs.hello == shared.hello => Ok(()),
-            Ok(theirs) => Err(shared.handle_hello_mismatch(theirs.hello, &mut stream, &mut reader).await),
-            Err(invalid) => Err(invalid),
-        };
-        if is_probe {
-            return Ok(None);
+            (HelloOutcome::Rejected(error), Some(from)) => {
+                Ok(HandshakeOutcome::BadHello(Self { from, stream, reader }, error))
+            }
+            // The key belongs to a member of an earlier epoch. The exchange above has sent it any proof that
+            // its epoch has ended, so close the connection.
+            (HelloOutcome::Accepted | HelloOutcome::Rejected(_), None) => Err(LinkError::Closed),
         }
-        // A former member is admitted only to receive the proof that its epoch has ended.
-        let from = from.ok_or(LinkError::Closed)?;
-        Ok(Some((Self { from, stream, reader }, hello_check)))
     }
 
     /// Serves this connection as the peer's current one until it closes or a newer one replaces it. Returns
@@ -245,6 +246,47 @@ impl InboundConnection {
         };
         Ok(timeout(shared.timings.silence, answering).await.map_err(|_| LinkError::Silent)??)
     }
+}
+
+/// Reads the remote side's hello, and replies with this replica's. The reply is sent even if the hello is
+/// invalid or differs, so that the remote side can see what differs. `member` is its index in the committee.
+async fn exchange_hellos(
+    shared: &SharedLinkState,
+    member: Option<ReplicaIndex>,
+    stream: &mut TlsStream<TcpStream>,
+    reader: &mut FrameReader,
+) -> Result<HelloOutcome, LinkError> {
+    let theirs = match reader.read_greeting(stream).await {
+        Ok(theirs) => theirs,
+        Err(invalid @ LinkError::Frame(_)) => {
+            // The peer is authenticated, so an invalid frame is recorded for it instead of as a refusal.
+            send_hello(shared, stream, None).await?;
+            return Ok(HelloOutcome::Rejected(invalid));
+        }
+        Err(disconnected) => return Err(disconnected),
+    };
+    let outcome = if theirs.hello == shared.hello {
+        // TRANSPORT-3: the reply names the last process that used the peer's key, to reveal a duplicate key.
+        let peer = member.and_then(|member| shared.peer(member));
+        let previous_process = peer.and_then(|peer| peer.record_process(theirs.process));
+        send_hello(shared, stream, previous_process).await?;
+        HelloOutcome::Accepted
+    } else {
+        send_hello(shared, stream, None).await?;
+        HelloOutcome::Rejected(shared.handle_hello_mismatch(theirs.hello, stream, reader).await)
+    };
+    // A probe wants only the reply, whether or not its hello matches.
+    Ok(if theirs.process.is_probe() { HelloOutcome::Probe } else { outcome })
+}
+
+/// Sends this replica's hello, which names the previous process that connected with the remote side's key.
+async fn send_hello(
+    shared: &SharedLinkState,
+    stream: &mut TlsStream<TcpStream>,
+    previous_process: Option<ProcessId>,
+) -> std::io::Result<()> {
+    stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(previous_process)))).await?;
+    stream.flush().await
 }
 
 #[cfg(test)]

@@ -59,17 +59,13 @@ pub(super) async fn keep_connected(
         };
         let error = match connected {
             Ok(mut connection) => {
-                // TRANSPORT-3: another process may be using this replica's key. A probe does not count.
-                let saw_other_process = connection
-                    .previous_process
-                    .is_some_and(|previous| previous != shared.process && !previous.is_probe());
-                peer.mark_connected((shared.now)(), saw_other_process);
-                let began = Instant::now();
+                peer.mark_connected((shared.now)(), connection.reports_other_process(shared.process));
+                let connected_at = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
                 unreachable_since = Instant::now();
-                // Reset the backoff only after a lasting connection, so that a peer that accepts and closes
-                // immediately is not redialled in a tight loop.
-                if began.elapsed() >= MAX_BACKOFF {
+                // A peer that accepts and closes immediately must not be redialled in a tight loop.
+                let has_lasted = connected_at.elapsed() >= MAX_BACKOFF;
+                if has_lasted {
                     delay = INITIAL_BACKOFF;
                 }
                 ended
@@ -158,6 +154,12 @@ impl OutboundConnection {
             ping: None,
             next_ping: 1,
         })
+    }
+
+    /// Returns whether the peer last saw this replica's key in a process other than `own`, which may still be
+    /// running (TRANSPORT-3). A probe does not count.
+    fn reports_other_process(&self, own: ProcessId) -> bool {
+        self.previous_process.is_some_and(|previous| previous != own && !previous.is_probe())
     }
 
     /// Sends queued frames until the connection ends, and returns the reason it ended.

@@ -132,19 +132,24 @@ impl PeerLinkState {
         // A restarted process gets a new ID, so an ID that returns after another one shows two running processes.
         let has_returned = position.is_some() && previous != Some(process);
         if has_returned {
-            let (peer_index, times) = {
-                let mut status = lock(&self.status);
-                status.returned_processes += 1;
-                (status.peer, status.returned_processes)
-            };
-            if times == 1 {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    peer = %peer_index, "link: two processes are alternately connecting with this peer's key"
-                );
-            }
+            self.count_returned_process();
         }
         previous
+    }
+
+    /// Counts that an earlier process has connected with the peer's key again, and warns the first time.
+    fn count_returned_process(&self) {
+        let (peer_index, times) = {
+            let mut status = lock(&self.status);
+            status.returned_processes += 1;
+            (status.peer, status.returned_processes)
+        };
+        if times == 1 {
+            tracing::warn!(
+                target: LOG_TARGET,
+                peer = %peer_index, "link: two processes are alternately connecting with this peer's key"
+            );
+        }
     }
 
     /// Marks the outbound connection as established. `peer_saw_other_process` is set if the last connection
