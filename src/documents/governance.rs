@@ -299,9 +299,9 @@ impl Governance {
             return Err(error("calendars and proposals", "", why));
         }
         let ProposalSettings { approve_within, max_hold, verify_within, .. } = self.proposals;
-        if [approve_within, max_hold, verify_within].iter().any(|duration| *duration > MAX_DURATION)
-            || approve_within.min(verify_within) == Millis::ZERO
-        {
+        let is_any_too_long =
+            [approve_within, max_hold, verify_within].iter().any(|duration| *duration > MAX_DURATION);
+        if is_any_too_long || approve_within == Millis::ZERO || verify_within == Millis::ZERO {
             let why = "durations must be at most 744h (31 days), and only `max_hold` may be 0s";
             return Err(error("proposals", "", why));
         }
@@ -394,7 +394,8 @@ impl Governance {
                 && policy.calendar_condition().is_none()
                 && !matches!(policy.condition, Condition::Conservation { .. })
         };
-        if let Some(name) = self.pages.iter().find(|name| !find(name).is_some_and(has_symptom)) {
+        let may_page = |name: &String| find(name).is_some_and(has_symptom);
+        if let Some(name) = self.pages.iter().find(|name| !may_page(name)) {
             return Err(error(
                 "policy",
                 name,

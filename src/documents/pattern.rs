@@ -119,21 +119,21 @@ impl Pattern {
         };
         let kind = kind.filter(|kind| check_target_limits(kind).is_ok()).ok_or(MemberError::Size)?;
         let member = self.build_target(self.target_id(name), name, kind);
-        // An agent may pass a part to a program or put it into a path. Only the last one may contain a slash.
-        let is_unsafe = |part: &String| part.starts_with('-') || part == "." || part == "..";
-        let has_all_parts = name.len() == self.objects.labels().len();
-        let has_early_slash = name.iter().rev().skip(1).any(|part| part.contains('/'));
         // IDs of this form are reserved for the placeholders of patterns.
         let is_reserved = is_stand_in(&member.id);
-        if !has_all_parts
-            || name.iter().any(is_unsafe)
-            || has_early_slash
-            || is_reserved
-            || check_member_labels(&member).is_err()
-        {
+        if !self.is_valid_object_name(name) || is_reserved || check_member_labels(&member).is_err() {
             return Err(MemberError::Name);
         }
         Ok(member)
+    }
+
+    /// Returns whether an object's name has all of its parts, and whether an agent can safely pass each of them
+    /// to a program or put it into a path. Only the last part may contain a slash.
+    fn is_valid_object_name(&self, name: &[String]) -> bool {
+        let has_all_parts = name.len() == self.objects.labels().len();
+        let has_unsafe_part = name.iter().any(|part| part.starts_with('-') || part == "." || part == "..");
+        let has_early_slash = name.iter().rev().skip(1).any(|part| part.contains('/'));
+        has_all_parts && !has_unsafe_part && !has_early_slash
     }
 
     /// Returns the name in the engine of a target that this pattern covers: from its labels, or else from its ID.
@@ -171,17 +171,11 @@ impl Pattern {
         self.names.check().map_err(|_| {
             "`target` and `except` may contain only a-z A-Z 0-9 . _ - / : *, and at most 16 exceptions may have a `*`"
         })?;
-        let is_prefix_and_star = self.name().strip_suffix('*').is_some_and(|prefix| !prefix.contains('*'));
-        // The base is the first two segments, such as `airflow/dag`.
-        let has_kind_segment = self
-            .base()
-            .split_once('/')
-            .is_some_and(|(first, kind)| !first.is_empty() && kind == self.objects.segment());
         let allowed_members = 1..=u32::try_from(MAX_INSTANCES).unwrap_or(u32::MAX);
         // Each entry is a condition that must hold, and the error if it does not.
         let requirements = [
             (
-                is_prefix_and_star && has_kind_segment && self.name().len() <= MAX_NAME_BYTES,
+                self.has_valid_name(),
                 "`target` must be a fixed start of at most 99 characters and one `*`, such as \"airflow/dag/team_*\"",
             ),
             (
@@ -206,6 +200,17 @@ impl Pattern {
             Some((_, why)) => Err(why),
             None => Ok(()),
         }
+    }
+
+    /// Returns whether the name is short enough, ends with its only `*`, and starts with two segments that name
+    /// an engine and the kind of the pattern's objects, such as `airflow/dag`.
+    fn has_valid_name(&self) -> bool {
+        let is_prefix_and_star = self.name().strip_suffix('*').is_some_and(|prefix| !prefix.contains('*'));
+        let has_kind_segment = self
+            .base()
+            .split_once('/')
+            .is_some_and(|(engine, kind)| !engine.is_empty() && kind == self.objects.segment());
+        is_prefix_and_star && has_kind_segment && self.name().len() <= MAX_NAME_BYTES
     }
 
     /// Checks that this pattern may replace one with the same name.

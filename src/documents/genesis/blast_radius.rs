@@ -61,24 +61,7 @@ impl ChangingTargets {
     /// Creates the set from the indices of the targets that have a change in flight. Also counts the targets
     /// that each `changing_at_once` limit is a fraction of: those of each group, overall and per template.
     pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
-        // A policy that names one target puts its limit on that target (PLAN-44).
-        let mut named_limits: BTreeMap<usize, Vec<PolicyLimit>> = BTreeMap::new();
-        for (policy, _) in genesis.declarations().filter(|(policy, _)| !policy.acts_on_each_target()) {
-            let Some(limit) = PolicyLimit::of(policy, genesis) else { continue };
-            let Some(action) = &policy.action else { continue };
-            if let Some(index) = genesis.target_index(&action.target) {
-                named_limits.entry(index).or_default().push(limit);
-            }
-        }
-
-        // Group 0 holds the listed targets, and each pattern's members form one further group.
-        let group_of = |target: &Target| {
-            let mut patterns = genesis.patterns().iter();
-            patterns
-                .position(|pattern| Some(pattern.name()) == target.pattern())
-                .map_or(0, |position| position + 1)
-        };
-        let groups = Vec::from_iter(genesis.targets.iter().map(group_of));
+        let groups = Vec::from_iter(genesis.targets.iter().map(|target| group_of(target, genesis)));
         let count_by_group = |indices: &mut dyn Iterator<Item = usize>| {
             let mut counts = vec![Counts::default(); genesis.patterns().len() + 1];
             for index in indices {
@@ -94,7 +77,7 @@ impl ChangingTargets {
             by_group: count_by_group(&mut genesis.present_targets().map(|(index, _)| index)),
             by_template: by_template.collect(),
             groups,
-            named_limits,
+            named_limits: limits_by_named_target(genesis),
         };
         for index in indices {
             changing.set_changing(genesis, index, true);
@@ -230,4 +213,24 @@ impl ChangingTargets {
 fn covers(template: &Template, target: usize, genesis: &Genesis) -> bool {
     let name = |index: &usize| &genesis.targets[*index].id;
     template.targets.binary_search_by_key(&name(&target), name).is_ok()
+}
+
+/// Returns the limits of the policies that name one target, by that target's index (PLAN-44).
+fn limits_by_named_target(genesis: &Genesis) -> BTreeMap<usize, Vec<PolicyLimit>> {
+    let mut named_limits: BTreeMap<usize, Vec<PolicyLimit>> = BTreeMap::new();
+    for (policy, _) in genesis.declarations().filter(|(policy, _)| !policy.acts_on_each_target()) {
+        let Some(limit) = PolicyLimit::of(policy, genesis) else { continue };
+        let Some(action) = &policy.action else { continue };
+        if let Some(index) = genesis.target_index(&action.target) {
+            named_limits.entry(index).or_default().push(limit);
+        }
+    }
+    named_limits
+}
+
+/// Returns the number of a target's group. Group 0 holds the listed targets, and each pattern's members form
+/// one further group.
+fn group_of(target: &Target, genesis: &Genesis) -> usize {
+    let mut patterns = genesis.patterns().iter();
+    patterns.position(|pattern| Some(pattern.name()) == target.pattern()).map_or(0, |position| position + 1)
 }

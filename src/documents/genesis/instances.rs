@@ -106,9 +106,6 @@ impl Genesis {
     /// Returns [`GenesisError`] if there are too many policies or instances, or a target lacks a label that a
     /// template needs.
     pub fn with_policies(self, declared: &[Policy]) -> Result<Self, GenesisError> {
-        let check_limit = |what, got, most| {
-            if got > most { Err(GenesisError::TooMany { what, got, most }) } else { Ok(()) }
-        };
         check_limit("policies", declared.len(), MAX_POLICIES)?;
         let templates = declared.iter().filter(|policy| policy.for_each.is_some());
         let template_names: BTreeSet<&str> = templates.map(|policy| policy.name.as_str()).collect();
@@ -121,10 +118,7 @@ impl Genesis {
                 continue;
             };
             for_each.check().map_err(|why| GenesisError::Policy { name: policy.name.clone(), why })?;
-            let covers = for_each.target_matcher();
-            let is_covered = |target: &Target| target.kind != TargetKind::Removed && covers(&target.id);
-            let indices = genesis.instances.by_name.iter().copied();
-            let targets: Vec<usize> = indices.filter(|index| is_covered(&genesis.targets[*index])).collect();
+            let targets = genesis.indices_of_targets_matching(for_each.target_matcher());
             instance_count += targets.len();
             check_limit(
                 "instances of policies (`for_each` creates one per target)",
@@ -132,30 +126,49 @@ impl Genesis {
                 MAX_INSTANCES,
             )?;
 
-            let first = genesis.policies.len();
-            // Collect the failures, so that one error can name all affected targets.
-            let mut faults = Vec::new();
-            genesis.policies.reserve_exact(targets.len());
-            for target in targets.iter().map(|index| &genesis.targets[*index]) {
-                let instance = policy.instantiate(target, &template_names);
-                instance_bytes =
-                    instance_bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
-                check_limit(
-                    "bytes in the per-target instances of `for_each` policies",
-                    instance_bytes,
-                    MAX_INSTANCES_BYTES,
-                )?;
-                match instance {
-                    Ok(instance) => genesis.policies.push(instance),
-                    Err(why) => faults.push((&target.id, why)),
-                }
-            }
-            let template =
-                Template { policy: policy.clone(), places: first..genesis.policies.len(), targets };
-            template.check_no_target_errors(&faults)?;
-            genesis.instances.templates.push(template);
+            genesis.add_template(policy, targets, &template_names, &mut instance_bytes)?;
         }
         Ok(genesis)
+    }
+
+    /// Returns the indices of the present targets that `covers` accepts, in the order of their names.
+    fn indices_of_targets_matching(&self, covers: impl Fn(&TargetId) -> bool) -> Vec<usize> {
+        let is_covered = |target: &Target| target.kind != TargetKind::Removed && covers(&target.id);
+        let indices = self.instances.by_name.iter().copied();
+        indices.filter(|index| is_covered(&self.targets[*index])).collect()
+    }
+
+    /// Appends the template `policy` with one instance for each of the `targets`. `instance_bytes` is the
+    /// running total of the encoded sizes of all templates' instances, which must stay within its limit.
+    fn add_template(
+        &mut self,
+        policy: &Policy,
+        targets: Vec<usize>,
+        template_names: &BTreeSet<&str>,
+        instance_bytes: &mut usize,
+    ) -> Result<(), GenesisError> {
+        let first = self.policies.len();
+        // Collect the failures, so that one error can name all affected targets.
+        let mut faults = Vec::new();
+        self.policies.reserve_exact(targets.len());
+        for target in targets.iter().map(|index| &self.targets[*index]) {
+            let instance = policy.instantiate(target, template_names);
+            *instance_bytes =
+                instance_bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
+            check_limit(
+                "bytes in the per-target instances of `for_each` policies",
+                *instance_bytes,
+                MAX_INSTANCES_BYTES,
+            )?;
+            match instance {
+                Ok(instance) => self.policies.push(instance),
+                Err(why) => faults.push((&target.id, why)),
+            }
+        }
+        let template = Template { policy: policy.clone(), places: first..self.policies.len(), targets };
+        template.check_no_target_errors(&faults)?;
+        self.instances.templates.push(template);
+        Ok(())
     }
 
     /// Returns the policies as operators wrote them, without expanding those with `for_each` into per-target
@@ -245,4 +258,8 @@ impl Genesis {
         };
         (self.targets[index].kind != TargetKind::Removed).then_some(index)
     }
+}
+
+const fn check_limit(what: &'static str, got: usize, most: usize) -> Result<(), GenesisError> {
+    if got > most { Err(GenesisError::TooMany { what, got, most }) } else { Ok(()) }
 }

@@ -182,22 +182,18 @@ impl Genesis {
         if earlier.last().is_some_and(|previous| previous.name() >= pattern.name()) {
             return Err(refuse(pattern, "it appears twice, or the list is not sorted".to_owned()));
         }
-        // `*` sorts before every character of a name, so a broader pattern comes first.
-        for broader in earlier.iter().filter(|other| pattern.prefix().starts_with(other.prefix())) {
-            if broader.owner != pattern.owner && !pattern.is_excluded_by(&broader.names) {
-                let name = broader.name();
-                let why = format!(
-                    "it overlaps the pattern {name} of another owner; add {:?} to that pattern's `except`",
-                    pattern.name()
-                );
-                return Err(refuse(pattern, why));
-            }
-        }
+        check_overlaps(pattern, earlier)?;
         if self.members(pattern.name()).count() > pattern.max_members as usize {
             return Err(refuse(pattern, "it has more members than its `max_members`".to_owned()));
         }
-        // An agent decides which members exist. So a template that covers them must not act on a fixed
-        // target, which the agent could then influence, unless that target only notifies people.
+        self.check_shared_targets(pattern)?;
+        let example_member = pattern.stand_in();
+        self.check_fits_templates(&example_member).map_err(|misfit| refuse(pattern, misfit.to_string()))
+    }
+
+    /// Checks that no template for the pattern's members acts on one fixed target, unless that target only
+    /// notifies people. An agent decides which members exist, and could otherwise influence that target.
+    fn check_shared_targets(&self, pattern: &Pattern) -> Result<(), GenesisError> {
         for template in self.templates_for(pattern).filter(|template| !template.acts_on_each_target()) {
             let shared = template.action.as_ref().and_then(|action| self.target(&action.target));
             if let Some(shared) = shared.filter(|target| target.kind != TargetKind::Notice) {
@@ -208,52 +204,25 @@ impl Genesis {
                 return Err(refuse(pattern, why));
             }
         }
-        let example_member = pattern.stand_in();
-        self.check_fits_templates(&example_member).map_err(|misfit| refuse(pattern, misfit.to_string()))
+        Ok(())
     }
 
     /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). The error names
     /// `blamed`.
     fn check_reserved_space(&self, blamed: &Pattern) -> Result<(), GenesisError> {
-        // Start with what the configuration needs without any members.
-        let signed = self.without_members();
-        let instances =
-            || signed.templates().iter().flat_map(|template| &signed.policies[template.places.clone()]);
-        let mut instance_count = instances().count();
-        let mut instance_bytes: usize = instances().map(encoded_size).sum();
-        let policy_selectors = signed.policies.iter().flat_map(Policy::selectors);
-        let mut series = policy_selectors
-            .chain(signed.targets.iter().flat_map(|target| &target.seen))
-            .collect::<BTreeSet<_>>()
-            .len();
-
-        // Add the worst case for each pattern: `max_members` members with the longest names and labels.
+        let mut space = self.space_without_members();
         let names = self.template_names();
         for pattern in self.patterns() {
-            let members = pattern.max_members as usize;
-            let mut largest = pattern.stand_in();
-            largest.id = TargetId::new("x".repeat(MAX_GENERATED_ID_BYTES)).expect("the length is allowed");
-            let mut selectors = BTreeSet::new();
-            for template in self.templates_for(pattern) {
-                let instance = template.instantiate(&largest, &names);
-                instance_count += members;
-                instance_bytes += members * encoded_size(instance.as_ref().unwrap_or(template));
-                selectors.extend(template.selectors());
-            }
-            // A selector with a placeholder selects one series for each member. Any other is shared.
-            series += selectors
-                .iter()
-                .map(|selector| if selector.has_placeholder() { members } else { 1 })
-                .sum::<usize>();
+            self.add_space_of_full_pattern(&mut space, pattern, &names);
         }
 
         let series_limit = MAX_RESERVED_SERIES.min(self.parameters.series_limit as usize);
         let members = self.patterns().iter().map(|pattern| pattern.max_members as usize).sum();
         let needs = [
             (members, MAX_INSTANCES, "members"),
-            (instance_count, MAX_INSTANCES, "policy instances"),
-            (instance_bytes, MAX_INSTANCES_BYTES, "bytes of policy instances"),
-            (series, series_limit, "series in a report (`series_limit`)"),
+            (space.instances, MAX_INSTANCES, "policy instances"),
+            (space.instance_bytes, MAX_INSTANCES_BYTES, "bytes of policy instances"),
+            (space.series, series_limit, "series in a report (`series_limit`)"),
         ];
         let exceeded = needs.into_iter().find(|(needed, most, _)| needed > most);
         let Some((needed, most, what)) = exceeded else { return Ok(()) };
@@ -262,6 +231,44 @@ impl Genesis {
              `max_members`, or cover the members with fewer policies"
         );
         Err(refuse(blamed, why))
+    }
+
+    /// Returns the space that the configuration needs while no pattern has any members.
+    fn space_without_members(&self) -> NeededSpace {
+        let signed = self.without_members();
+        let instances =
+            || signed.templates().iter().flat_map(|template| &signed.policies[template.places.clone()]);
+        let policy_selectors = signed.policies.iter().flat_map(Policy::selectors);
+        let target_selectors = signed.targets.iter().flat_map(|target| &target.seen);
+        let selectors: BTreeSet<_> = policy_selectors.chain(target_selectors).collect();
+        NeededSpace {
+            instances: instances().count(),
+            instance_bytes: instances().map(encoded_size).sum(),
+            series: selectors.len(),
+        }
+    }
+
+    /// Adds a pattern's worst case to `space`: `max_members` members with the longest names and labels.
+    fn add_space_of_full_pattern(
+        &self,
+        space: &mut NeededSpace,
+        pattern: &Pattern,
+        template_names: &BTreeSet<&str>,
+    ) {
+        let members = pattern.max_members as usize;
+        let mut largest = pattern.stand_in();
+        largest.id = TargetId::new("x".repeat(MAX_GENERATED_ID_BYTES)).expect("the length is allowed");
+        let mut selectors = BTreeSet::new();
+        for template in self.templates_for(pattern) {
+            let instance = template.instantiate(&largest, template_names);
+            space.instances += members;
+            space.instance_bytes += members * encoded_size(instance.as_ref().unwrap_or(template));
+            selectors.extend(template.selectors());
+        }
+        for selector in selectors {
+            // A selector with a placeholder selects one series for each member. Any other is shared.
+            space.series += if selector.has_placeholder() { members } else { 1 };
+        }
     }
 }
 
@@ -286,4 +293,28 @@ impl Target {
     pub fn halt_name(&self, template: &str) -> String {
         self.pattern().map_or_else(|| template.to_owned(), |pattern| format!("{template}@{pattern}"))
     }
+}
+
+/// Checks that each broader pattern of another owner excludes `pattern`. `earlier` are the patterns that sort
+/// before it.
+fn check_overlaps(pattern: &Pattern, earlier: &[Pattern]) -> Result<(), GenesisError> {
+    // `*` sorts before every character of a name, so a broader pattern comes first.
+    for broader in earlier.iter().filter(|other| pattern.prefix().starts_with(other.prefix())) {
+        if broader.owner != pattern.owner && !pattern.is_excluded_by(&broader.names) {
+            let name = broader.name();
+            let why = format!(
+                "it overlaps the pattern {name} of another owner; add {:?} to that pattern's `except`",
+                pattern.name()
+            );
+            return Err(refuse(pattern, why));
+        }
+    }
+    Ok(())
+}
+
+/// The policy instances and the series that a configuration needs.
+struct NeededSpace {
+    instances: usize,
+    instance_bytes: usize,
+    series: usize,
 }

@@ -13,7 +13,8 @@ use self::{
 use super::{Genesis, GenesisError, MAX_POLICIES, MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, Template};
 use crate::{
     policy::{
-        ActionKind, Condition, DetectorSpec, Policy, Target, goal::check_brake_policies, split_instance_name,
+        ActionKind, Condition, DetectorSpec, Policy, PolicyAction, Target, goal::check_brake_policies,
+        split_instance_name,
     },
     rules::Rules,
 };
@@ -167,35 +168,52 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
     check_expression(policies, index).map_err(refused)?;
 
-    let is_conservation_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
-    if !is_conservation_check(policy) && policies[..index].last().is_some_and(is_conservation_check) {
-        return Err(refused(
-            "conservation checks (which compare a queue's inflow, outflow and size) must come after all \
-             other policies",
-        ));
-    }
+    check_conservation_comes_last(policies, index).map_err(refused)?;
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
-        // A template may cover no target yet, so its action is checked against the widest limits. Its
-        // instances are checked separately.
-        let widest = action
-            .change
-            .most_permissive_target_kind(action.controls.fallback.map(|fallback| fallback.change));
-        let named = genesis.target(&action.target).map(|target| &target.kind);
-        let kind = if policy.acts_on_each_target() { Some(&widest) } else { named };
-        let kind = kind.ok_or_else(|| GenesisError::UnknownTarget {
-            policy: policy.name.clone(),
-            target: action.target.clone(),
-        })?;
-        check_action(action, kind).map_err(refused)?;
-        // The policy's name becomes part of the notification's plan, which allows only short names.
-        if action.change == ActionKind::Notify && ShortName::new(&policy.name).is_err() {
-            return Err(refused("the name of a policy that notifies may contain only a-z A-Z 0-9 . _ - / :"));
-        }
-        check_approvals(action, &genesis.parameters).map_err(refused)?;
+        check_policy_action(genesis, policy, action)?;
         check_witnesses(policy, action, policies)?;
     }
     Ok(())
+}
+
+/// Checks that the policy at `index` does not follow a conservation check, unless it is one too.
+fn check_conservation_comes_last(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    let is_conservation_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
+    let follows_conservation_check = policies[..index].last().is_some_and(is_conservation_check);
+    if follows_conservation_check && !is_conservation_check(&policies[index]) {
+        return Err(
+            "conservation checks (which compare a queue's inflow, outflow and size) must come after all \
+             other policies",
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a policy's action suits its target, and has the approvals that its risk needs.
+fn check_policy_action(
+    genesis: &Genesis,
+    policy: &Policy,
+    action: &PolicyAction,
+) -> Result<(), GenesisError> {
+    let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
+    if policy.acts_on_each_target() {
+        // A template may cover no target yet, so its action is checked against the widest limits. Its
+        // instances are checked separately.
+        let fallback = action.controls.fallback.map(|fallback| fallback.change);
+        check_action(action, &action.change.most_permissive_target_kind(fallback)).map_err(refused)?;
+    } else {
+        let target = genesis.target(&action.target).ok_or_else(|| GenesisError::UnknownTarget {
+            policy: policy.name.clone(),
+            target: action.target.clone(),
+        })?;
+        check_action(action, &target.kind).map_err(refused)?;
+    }
+    // The policy's name becomes part of the notification's plan, which allows only short names.
+    if action.change == ActionKind::Notify && ShortName::new(&policy.name).is_err() {
+        return Err(refused("the name of a policy that notifies may contain only a-z A-Z 0-9 . _ - / :"));
+    }
+    check_approvals(action, &genesis.parameters).map_err(refused)
 }
 
 /// Checks that the cluster's rules support every feature that the policy uses.

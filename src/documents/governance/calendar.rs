@@ -140,18 +140,21 @@ impl Calendar {
     pub fn contains(&self, time: UnixMillis) -> Option<bool> {
         let minute = time.as_millis() / MINUTE;
         let Some(offset) = self.zone.offset_at(time) else {
-            // An offset is less than a day, so a time more than a day from every one-off period is outside
-            // them all. With weekly periods, the result stays unknown.
-            let is_near_a_period =
-                self.once.iter().any(|&(from, to)| from <= minute + DAY && minute < to.saturating_add(DAY));
-            let is_certainly_outside = self.weekly.is_empty() && !is_near_a_period;
-            return if is_certainly_outside { Some(false) } else { None };
+            return if self.is_outside_at_any_offset(minute) { Some(false) } else { None };
         };
         let local = minute.saturating_add_signed(offset.into());
         Some(
             self.weekly.iter().any(|period| period.contains(local))
                 || self.once.iter().any(|(from, to)| (from..to).contains(&&local)),
         )
+    }
+
+    /// Returns whether a UTC minute is outside the calendar whatever the zone's offset is. An offset is less than
+    /// a day, so that holds if there are no weekly periods, and every one-off period is more than a day away.
+    fn is_outside_at_any_offset(&self, minute: u64) -> bool {
+        let is_near_a_period =
+            self.once.iter().any(|&(from, to)| from <= minute + DAY && minute < to.saturating_add(DAY));
+        self.weekly.is_empty() && !is_near_a_period
     }
 
     /// Returns the next time after `time` at which the calendar starts, ends, or becomes known or unknown.

@@ -145,10 +145,11 @@ impl Buckets {
     /// Builds buckets that keep the explicit bounds exactly. The result is empty if there are no bounds or
     /// counts.
     pub fn from_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
-        let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
-        let rising =
+        // The last bucket is open, so it has a count but no bound.
+        let are_counts_valid = counts.is_empty() || counts.len() == bounds.len() + 1;
+        let are_bounds_valid =
             bounds.iter().all(|bound| bound.is_finite()) && bounds.is_sorted_by(|one, next| one < next);
-        if !fits || !rising || counts.len() > MAX_BUCKETS_PER_DATA_POINT {
+        if !are_counts_valid || !are_bounds_valid || counts.len() > MAX_BUCKETS_PER_DATA_POINT {
             return Err(BucketsError::Bounds);
         }
         let ranges =
@@ -184,6 +185,13 @@ impl Buckets {
     #[must_use]
     pub fn round_to_exponential(&self) -> Self {
         let exponential = Self { ranges: ExplicitBuckets::EMPTY, extremes: None, ..self.clone() };
+        let explicit = self.explicit_buckets_as_exponential();
+        if exponential.is_empty() { explicit } else { exponential.merge(&explicit) }
+    }
+
+    /// Returns a histogram of only the explicit buckets, with each count moved into the exponential bucket that
+    /// contains its bound.
+    fn explicit_buckets_as_exponential(&self) -> Self {
         let mut explicit = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
             // Count each value at its bucket's upper bound, or at the lower bound for the last, open bucket.
@@ -205,8 +213,7 @@ impl Buckets {
             // A shift of 0 only merges the buckets that have the same index.
             *side = downscale(side, 0);
         }
-        let explicit = explicit.limit_buckets(MAX_BUCKETS);
-        if exponential.is_empty() { explicit } else { exponential.merge(&explicit) }
+        explicit.limit_buckets(MAX_BUCKETS)
     }
 
     /// Returns whether the histogram contains no values.
@@ -322,20 +329,8 @@ impl Buckets {
         let total = in_buckets + u128::from(outside_buckets);
         // The quantile is the value at this position in ascending order, counted from 1.
         let rank = (total * u128::from(thousandths)).div_ceil(1_000).max(1);
-        // Returns the quantile if every value were at the same end of its bucket.
-        let mut quantile_at = |end: fn(&BucketInterval) -> Quantity| {
-            intervals.sort_by_key(end);
-            let mut values_so_far = 0;
-            for interval in &intervals {
-                values_so_far += u128::from(interval.count);
-                if values_so_far >= rank {
-                    return Some(end(interval));
-                }
-            }
-            None
-        };
-        let lowest = quantile_at(|interval| interval.low);
-        let highest = quantile_at(|interval| interval.high);
+        let lowest = value_at_rank(&mut intervals, rank, |interval| interval.low);
+        let highest = value_at_rank(&mut intervals, rank, |interval| interval.high);
         lowest.zip(highest)
     }
 
@@ -597,6 +592,24 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     let first_index_of_power = exponent << APPROXIMATION_SCALE;
     let index_within_power = i64::try_from(steps).ok()? - 1;
     i32::try_from(first_index_of_power + index_within_power).ok()
+}
+
+/// Returns the value at position `rank` in ascending order, counted from 1, if every value were at the same
+/// `end` of its interval. Sorts the intervals by that end.
+fn value_at_rank(
+    intervals: &mut [BucketInterval],
+    rank: u128,
+    end: fn(&BucketInterval) -> Quantity,
+) -> Option<Quantity> {
+    intervals.sort_by_key(end);
+    let mut values_so_far = 0;
+    for interval in intervals {
+        values_so_far += u128::from(interval.count);
+        if values_so_far >= rank {
+            return Some(end(interval));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -23,18 +23,7 @@ impl IncompleteSeries {
     /// selector itself. The individual [`Self::series`] are not considered.
     #[must_use]
     pub fn covers(&self, selector: &Selector) -> bool {
-        // These are the sources for which the metric is incomplete. An entry of `None` affects every source.
-        let of_metric = self.metrics.get(&selector.name);
-        // A selector without a source may match any of them, so every entry affects it.
-        let covers_source = match &selector.source {
-            None => self.unnamed_sources || !self.sources.is_empty() || of_metric.is_some(),
-            Some(source) => {
-                self.sources.contains(source)
-                    || of_metric
-                        .is_some_and(|sources| sources.contains(&None) || sources.contains(&selector.source))
-            }
-        };
-        if self.everything || covers_source {
+        if self.everything || self.covers_source_or_metric(selector) {
             return true;
         }
         // Checking for an empty set first avoids the clones.
@@ -44,6 +33,19 @@ impl IncompleteSeries {
                 selector.name.clone(),
                 selector.attributes.clone(),
             ))
+    }
+
+    /// Returns whether a source that the selector may match is incomplete, entirely or for the selector's metric.
+    fn covers_source_or_metric(&self, selector: &Selector) -> bool {
+        let sources_lacking_metric = self.metrics.get(&selector.name);
+        let Some(source) = &selector.source else {
+            // A selector without a source may match any of them, so every entry affects it.
+            return self.unnamed_sources || !self.sources.is_empty() || sources_lacking_metric.is_some();
+        };
+        let every_source = None;
+        self.sources.contains(source)
+            || sources_lacking_metric
+                .is_some_and(|sources| sources.contains(&every_source) || sources.contains(&selector.source))
     }
 
     /// Returns whether a sender of the selector's source was cut off. Its last events may belong to any series.

@@ -204,16 +204,6 @@ impl Expression {
         operands: &[(usize, ValueType)],
     ) -> Result<ValueType, ExpressionError> {
         let refused = |why| Err(ExpressionError { at, why });
-        let all_are = |kind: ValueType, operands: &[(usize, ValueType)]| {
-            let why = match kind {
-                ValueType::Number => EXPECTED_NUMBER_MESSAGE,
-                ValueType::Condition => EXPECTED_CONDITION_MESSAGE,
-            };
-            match operands.iter().find(|(_, other)| *other != kind) {
-                Some(&(at, _)) => Err(ExpressionError { at, why }),
-                None => Ok(()),
-            }
-        };
         let is_literal = |step: usize| matches!(self.steps[step], ExpressionStep::Number(_));
         let nests_same_operator = |same: &ExpressionStep| {
             operands.iter().any(|(operand, _)| is_same_logical_operator(&self.steps[*operand], same))
@@ -245,19 +235,23 @@ impl Expression {
             | ExpressionStep::Multiply
             | ExpressionStep::Divide
             | ExpressionStep::Min(_)
-            | ExpressionStep::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
-            ExpressionStep::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
+            | ExpressionStep::Max(_) => {
+                check_operands(ValueType::Number, operands).map(|()| ValueType::Number)
+            }
+            ExpressionStep::Compare(_) => {
+                check_operands(ValueType::Number, operands).map(|()| ValueType::Condition)
+            }
             step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests_same_operator(step) => refused(
                 "a chain of `&&` or of `||` must be encoded as one operation, not as nested operations",
             ),
             ExpressionStep::All(_) | ExpressionStep::Any(_) | ExpressionStep::Not => {
-                all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)
+                check_operands(ValueType::Condition, operands).map(|()| ValueType::Condition)
             }
             ExpressionStep::Choose => {
-                all_are(ValueType::Condition, &operands[..1])?;
+                check_operands(ValueType::Condition, &operands[..1])?;
                 // Both branches must have the same type.
                 let (_, kind) = operands[1];
-                all_are(kind, &operands[2..]).map(|()| kind)
+                check_operands(kind, &operands[2..]).map(|()| kind)
             }
         }
     }
@@ -438,5 +432,17 @@ impl ExpressionStep {
                 (format!("{condition} ? {then} : {otherwise}"), OperatorPrecedence::Choice)
             }
         }
+    }
+}
+
+/// Checks that each operand has the type `expected`. The error names the step that produced the first that does not.
+fn check_operands(expected: ValueType, operands: &[(usize, ValueType)]) -> Result<(), ExpressionError> {
+    let why = match expected {
+        ValueType::Number => EXPECTED_NUMBER_MESSAGE,
+        ValueType::Condition => EXPECTED_CONDITION_MESSAGE,
+    };
+    match operands.iter().find(|(_, actual)| *actual != expected) {
+        Some(&(at, _)) => Err(ExpressionError { at, why }),
+        None => Ok(()),
     }
 }

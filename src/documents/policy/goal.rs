@@ -218,30 +218,38 @@ pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
     policy.strip_suffix(ENGAGE_SUFFIX)
 }
 
-/// Checks the position of the policy at `index`. A goal with a brake must be followed by the two policies
-/// that engage and release it, and such a policy may appear nowhere else. Also rejects a brake that two goals
-/// share.
+/// Checks the brake of the policy at `index`: no two goals may share one, and its two policies must directly
+/// follow their goal.
 pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    if shares_brake_with_earlier_goal(policies, index) {
+        return Err("another goal has the same brake, and each would release what the other engages");
+    }
+    if !has_brake_policies_in_order(policies, index) {
+        return Err("the two policies of a brake must be derived from its goal, and follow it");
+    }
+    Ok(())
+}
+
+/// Returns whether the policy at `index` is a goal whose brake has the same target as an earlier goal's.
+fn shares_brake_with_earlier_goal(policies: &[Policy], index: usize) -> bool {
     let brake_target = |goal: &Policy| {
         // Both policies of a brake have the same target.
         let release = goal.brake_policies().pop()?;
         Some(release.action?.target)
     };
-    if let Some(own_brake) = brake_target(&policies[index])
-        && policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own_brake))
-    {
-        return Err("another goal has the same brake, and each would release what the other engages");
-    }
-    let follows_goal =
-        |distance| index >= distance && !policies[index - distance].brake_policies().is_empty();
-    // A goal is followed by its engaging policy, and then by its releasing one.
-    let is_placed = if let Condition::Brake { engages } = policies[index].condition {
-        follows_goal(if engages { 1 } else { 2 })
+    let Some(own_brake) = brake_target(&policies[index]) else { return false };
+    policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own_brake))
+}
+
+/// Returns whether the policy at `index` keeps the order of a goal with a brake: the goal, the policy that
+/// engages the brake, and the one that releases it.
+fn has_brake_policies_in_order(policies: &[Policy], index: usize) -> bool {
+    if let Condition::Brake { engages } = policies[index].condition {
+        let distance_from_goal = if engages { 1 } else { 2 };
+        let Some(goal) = index.checked_sub(distance_from_goal) else { return false };
+        !policies[goal].brake_policies().is_empty()
     } else {
+        // A policy without a brake has no brake policies, so anything may follow it.
         policies[index + 1..].starts_with(&policies[index].brake_policies())
-    };
-    if !is_placed {
-        return Err("the two policies of a brake must be derived from its goal, and follow it");
     }
-    Ok(())
 }

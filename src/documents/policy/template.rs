@@ -7,7 +7,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-use super::{Condition, DetectorSpec, Policy, Selector, Target, TargetLabels};
+use super::{Condition, DetectorSpec, Indicator, Policy, Selector, Target, TargetLabels};
 use crate::observation::AttributeValue;
 use quorate_types::{Digest, ShortName, TargetId};
 
@@ -205,9 +205,19 @@ impl Policy {
             }
         }
 
-        // Fill in the placeholders of every indicator that the policy reads.
-        let mut indicators = vec![&mut instance.indicator];
-        match &mut instance.condition {
+        if let Condition::Expression { expression, .. } = &mut instance.condition {
+            expression.referenced_policies_mut().for_each(rename);
+        }
+        for indicator in instance.indicators_mut() {
+            indicator.selector.fill_placeholders(&target.id, &target.labels)?;
+        }
+        Ok(instance)
+    }
+
+    /// Returns every indicator that the policy reads, starting with its main one.
+    fn indicators_mut(&mut self) -> Vec<&mut Indicator> {
+        let mut indicators = vec![&mut self.indicator];
+        match &mut self.condition {
             Condition::Threshold { .. }
             | Condition::Absence { .. }
             | Condition::Inactivity { .. }
@@ -228,15 +238,9 @@ impl Policy {
                     indicators.push(other);
                 }
             }
-            Condition::Expression { expression, others, .. } => {
-                expression.referenced_policies_mut().for_each(rename);
-                indicators.extend(others);
-            }
+            Condition::Expression { others, .. } => indicators.extend(others),
         }
-        for indicator in indicators {
-            indicator.selector.fill_placeholders(&target.id, &target.labels)?;
-        }
-        Ok(instance)
+        indicators
     }
 }
 

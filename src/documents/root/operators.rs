@@ -7,7 +7,7 @@ use crate::{
     genesis::Genesis,
     policy::{Approvals, OwnersApproval, Policy, Target},
 };
-use quorate_types::{KeyId, PublicKey, ReplicaIndex};
+use quorate_types::{KeyId, PublicKey, ReplicaIndex, TargetId};
 
 /// An operator with a validated public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,25 +81,17 @@ impl Operators {
             if action.controls.approvals == Approvals::NONE {
                 continue;
             }
-            let may_approve = |key: KeyId| {
-                self.scope_of(key).allows(RequestKind::Approve) && self.scope_of(key).covers(&action.target)
-            };
-            let approvers = self.iter().filter(|(key, _)| may_approve(*key));
-            let approving_owners: BTreeSet<&str> =
-                approvers.map(|(_, operator)| operator.owner.as_str()).collect();
+            let approving_owners = self.owners_that_may_approve(&action.target);
 
             let Approvals { needed, of_owner, within: _ } = action.controls.approvals;
             let required_owner = match of_owner {
                 OwnersApproval::Optional => None,
-                OwnersApproval::Required => {
-                    // A future member is not a target yet, so its owner is that of its pattern.
-                    let of_pattern =
-                        || genesis.covering_pattern(&action.target).map(|pattern| pattern.owner.as_str());
-                    genesis.target(&action.target).map(|target| target.owner.as_str()).or_else(of_pattern)
-                }
+                OwnersApproval::Required => owner_of_target(genesis, &action.target),
             };
-            let has_owner = required_owner.is_none_or(|owner| approving_owners.contains(owner));
-            if usize::try_from(needed).is_ok_and(|needed| needed <= approving_owners.len()) && has_owner {
+            let has_required_owner = required_owner.is_none_or(|owner| approving_owners.contains(owner));
+            let has_enough_owners =
+                usize::try_from(needed).is_ok_and(|needed| needed <= approving_owners.len());
+            if has_enough_owners && has_required_owner {
                 continue;
             }
             return Err(GenesisMismatch::TooFewOperators {
@@ -110,6 +102,14 @@ impl Operators {
             });
         }
         Ok(())
+    }
+
+    /// Returns the owners with an operator whose scope allows approving the plans for `target`.
+    fn owners_that_may_approve(&self, target: &TargetId) -> BTreeSet<&str> {
+        let may_approve =
+            |key: KeyId| self.scope_of(key).allows(RequestKind::Approve) && self.scope_of(key).covers(target);
+        let approvers = self.iter().filter(|(key, _)| may_approve(*key));
+        approvers.map(|(_, operator)| operator.owner.as_str()).collect()
     }
 
     /// Returns what the operator with this key may request.
@@ -156,5 +156,13 @@ impl Operators {
     #[must_use]
     pub fn is_owner(&self, key: KeyId) -> bool {
         self.owners.contains_key(&key)
+    }
+}
+
+/// Returns the owner of a target. A future member is not a target yet, so its owner is that of its pattern.
+fn owner_of_target<'a>(genesis: &'a Genesis, target: &TargetId) -> Option<&'a str> {
+    match genesis.target(target) {
+        Some(target) => Some(&target.owner),
+        None => genesis.covering_pattern(target).map(|pattern| pattern.owner.as_str()),
     }
 }

@@ -139,37 +139,25 @@ impl Root {
     /// Checks that every target, source and proposer belongs to an owner in this root, and that no key of an
     /// agent, relay or proposer is also a replica, owner or operator key.
     fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
-        let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
         let root_keys: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
             .chain(self.replicas.iter().map(|replica| replica.ed25519))
             .chain(self.operators.iter().map(|operator| operator.ed25519))
             .collect();
 
         let present_targets = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
-        let targets = present_targets
-            .clone()
-            .map(|target| (format!("target {}", display_name(&target.id)), &target.owner));
-        let sources = genesis.sources.iter().map(|source| (format!("source {}", source.id), &source.owner));
-        if let Some((what, owner)) =
-            targets.chain(sources).find(|(_, owner)| !owners.contains(&owner.as_str()))
-        {
-            return Err(GenesisMismatch::UnknownOwner {
-                what,
-                owner: owner.clone(),
-                known: owners.join(", "),
-            });
+        for target in present_targets.clone() {
+            self.check_is_owner(&target.owner, || format!("target {}", display_name(&target.id)))?;
+        }
+        for source in &genesis.sources {
+            self.check_is_owner(&source.owner, || format!("source {}", source.id))?;
         }
 
         if let Some(relay) = genesis.relays.iter().find(|relay| root_keys.contains(&relay.ed25519)) {
             return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
         }
         for (name, proposer) in &genesis.governance.proposers {
-            if let Some(owner) = proposer.owner.as_ref().filter(|owner| !owners.contains(&owner.as_str())) {
-                return Err(GenesisMismatch::UnknownOwner {
-                    what: format!("proposer {name}"),
-                    owner: owner.clone(),
-                    known: owners.join(", "),
-                });
+            if let Some(owner) = &proposer.owner {
+                self.check_is_owner(owner, || format!("proposer {name}"))?;
             }
             if root_keys.contains(&proposer.ed25519) {
                 return Err(GenesisMismatch::ProposerKeyTaken { proposer: name.clone() });
@@ -181,6 +169,19 @@ impl Root {
             }
         }
         Ok(())
+    }
+
+    /// Checks that `owner` is an owner in this root. `describe` names the thing that it owns, for the error.
+    fn check_is_owner(&self, owner: &str, describe: impl FnOnce() -> String) -> Result<(), GenesisMismatch> {
+        if self.owners.iter().any(|known| known.name == owner) {
+            return Ok(());
+        }
+        let known: Vec<&str> = self.owners.iter().map(|known| known.name.as_str()).collect();
+        Err(GenesisMismatch::UnknownOwner {
+            what: describe(),
+            owner: owner.to_owned(),
+            known: known.join(", "),
+        })
     }
 }
 
@@ -196,18 +197,19 @@ fn check_api_addresses(root: &Root) -> Result<(), RootError> {
         .map(str::to_ascii_lowercase)
         .collect();
     for (index, RootReplica { address, api, owner, .. }) in root.replicas.iter().enumerate() {
+        let refused = |why: &str| Err(RootError::Body(format!("replica r{index} of {owner} {why}")));
         let has_peer_address = address.as_deref().is_some_and(is_address);
-        let valid_api = api.as_deref().filter(|api| has_peer_address && is_address(api));
-        let why = match valid_api {
-            None => {
-                "needs a peer address and an API address of the form HOST:PORT, because other replicas have both"
+        let api = match api.as_deref() {
+            Some(api) if has_peer_address && is_address(api) => api,
+            Some(_) | None => {
+                return refused(
+                    "needs a peer address and an API address of the form HOST:PORT, because other replicas have both",
+                );
             }
-            Some(api) if !taken.insert(api.to_ascii_lowercase()) => {
-                "has an API address that is already in use"
-            }
-            Some(_) => continue,
         };
-        return Err(RootError::Body(format!("replica r{index} of {owner} {why}")));
+        if !taken.insert(api.to_ascii_lowercase()) {
+            return refused("has an API address that is already in use");
+        }
     }
     Ok(())
 }

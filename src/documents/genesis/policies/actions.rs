@@ -54,17 +54,20 @@ pub(super) fn check_approvals(action: &PolicyAction, parameters: &Parameters) ->
     if !usize::try_from(needed).is_ok_and(|needed| needed <= MAX_OPERATORS) {
         return Err("a plan can require at most 64 approvals, which is the maximum number of operators");
     }
-    match (needed, within) {
-        // With no approvals required, the other settings must have their defaults.
-        (0, _) if action.controls.approvals == Approvals::NONE => Ok(()),
-        (0, _) => Err("the approval settings have no effect because 0 approvals are required; remove them"),
-        (_, Millis::ZERO) => Err("the time allowed for approvals must be more than 0"),
-        (_, _) if action.expiry < within.plus(parameters.activation_limit) => {
-            Err("expiry must be at least the time allowed for approvals plus activation_limit, because \
-             agents refuse expired plans")
+    if needed == 0 {
+        if action.controls.approvals != Approvals::NONE {
+            return Err("the approval settings have no effect because 0 approvals are required; remove them");
         }
-        (_, _) => Ok(()),
+        return Ok(());
     }
+    if within == Millis::ZERO {
+        return Err("the time allowed for approvals must be more than 0");
+    }
+    if action.expiry < within.plus(parameters.activation_limit) {
+        return Err("expiry must be at least the time allowed for approvals plus activation_limit, because \
+             agents refuse expired plans");
+    }
+    Ok(())
 }
 
 /// Validates a policy's own limits on its changes, and that they suit the kind of its target.

@@ -29,15 +29,23 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     }
     let Some(over) = policy.over else { return Ok(()) };
     // A duration of silence is encoded as exactly one interval (1000 thousandths), whose length is `over`.
-    if let Condition::Absence { after_milli_intervals: 1000 }
-    | Condition::Inactivity { after_milli_intervals: 1000 } = policy.condition
-    {
-        let is_in_range = over > Millis::ZERO && over <= MAX_EVENT_COUNT_PERIOD;
-        if !is_in_range {
-            return Err("the duration of `absent` or `inactive` must be more than 0 and at most 31 days");
-        }
-        return Ok(());
+    let is_silence_duration = matches!(
+        policy.condition,
+        Condition::Absence { after_milli_intervals: 1000 }
+            | Condition::Inactivity { after_milli_intervals: 1000 }
+    );
+    if is_silence_duration { check_silence_duration(over) } else { check_summed_period(policy, over) }
+}
+
+fn check_silence_duration(duration: Millis) -> Result<(), &'static str> {
+    if duration == Millis::ZERO || duration > MAX_EVENT_COUNT_PERIOD {
+        return Err("the duration of `absent` or `inactive` must be more than 0 and at most 31 days");
     }
+    Ok(())
+}
+
+/// Validates a policy that sums events across the period `over`.
+fn check_summed_period(policy: &Policy, over: Millis) -> Result<(), &'static str> {
     let is_sum = policy.indicator.statistic == Statistic::Increase
         && policy.indicator.combine == SeriesAggregation::Sum;
     if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {

@@ -77,13 +77,13 @@ pub(super) fn check_expression(policies: &[Policy], index: usize) -> Result<(), 
             first_other = Some(referenced);
         }
     }
-    let has_indicators = match first_other {
+    let series_count = expression.names().len();
+    let has_indicators = if series_count == 0 {
         // An expression without series copies the indicator of the first other policy that it refers to.
-        Some(first) if expression.names().is_empty() => {
-            others.is_empty() && policy.indicator == first.indicator
-        }
+        others.is_empty() && first_other.is_some_and(|first| policy.indicator == first.indicator)
+    } else {
         // The policy's own indicator reads the first series, and `others` read the rest.
-        Some(_) | None => others.len() + 1 == expression.names().len(),
+        others.len() + 1 == series_count
     };
     if has_indicators {
         Ok(())
