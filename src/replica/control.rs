@@ -416,18 +416,18 @@ impl ControlTask {
         for change in changes {
             self.metrics.record_change(change);
             if let FoldChange::PlanLogged(plan) = change {
-                // Skip the latency metric while catching up, because the plan was logged by the other
-                // replicas long before.
-                if !is_replaying && !self.consensus.borrow().is_behind() {
+                // While this replica catches up, its latency is meaningless: the others logged the plan long before.
+                let is_catching_up = is_replaying || self.consensus.borrow().is_behind();
+                if !is_catching_up {
                     self.metrics.record_plan_latency(since_close(plan.document().seq));
                 }
             } else if let FoldChange::PoliciesChanged(change) = change {
                 self.metrics.drop_removed_targets(&change.targets, state.genesis());
-                // A change that operators signed can alter the sources. Otherwise only the members of
-                // patterns have changed.
                 if change.is_signed() {
+                    // Operators signed the change, so it can alter the sources.
                     self.windows.apply_policies(state);
                 } else {
+                    // Only the members of patterns have changed.
                     self.windows.apply_members(state);
                 }
                 self.status_builder.update_parameters(state.genesis());

@@ -16,7 +16,7 @@ mod process;
 pub mod status;
 mod storing;
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::OnceLock};
 use tokio::sync::{mpsc, watch};
 
 pub use epochs::{
@@ -120,33 +120,15 @@ impl Replica {
                 ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch(None).await,
-                        // This is fatal although the proof is valid: the next epoch needs a newer release.
-                        Err(
-                            error @ ReplicaError::Ending {
-                                error: EpochEndProofError::NewerRules { .. }, ..
-                            },
-                        ) => Err(error),
-                        Err(ReplicaError::Ending {
-                            error: error @ EpochEndProofError::WouldRollBack { .. },
-                            ..
-                        }) => {
-                            // A recovery root would discard committed blocks, so stay in this epoch. The peer
-                            // presents that root again at each handshake, so raise the alarm only once.
-                            if running.recovery_alarm.set(error.to_string()).is_ok() {
-                                tracing::error!(target: LOG_TARGET, "{error}");
+                        Err(error) => match handle_unusable_ending(error, &running.recovery_alarm) {
+                            UnusableEnding::Fatal(error) => Err(error),
+                            UnusableEnding::Ignored => Ok(()),
+                            UnusableEnding::Alarm { detail } => {
                                 let replica = self.member.me.to_string();
-                                let by = "a peer".to_owned();
-                                on_event(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
+                                on_event(ReplicaEvent::Alarm { replica, by: "a peer".to_owned(), detail })?;
+                                Ok(())
                             }
-                            Ok(())
-                        }
-                        Err(error @ ReplicaError::Ending { .. }) => {
-                            tracing::warn!(
-                                target: LOG_TARGET, %error, "a peer claims a later epoch, but its proof is invalid"
-                            );
-                            Ok(())
-                        }
-                        Err(error) => Err(error),
+                        },
                     }
                 }
             };
@@ -212,4 +194,37 @@ fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
             Ok(None)
         }
     }
+}
+
+/// What a replica does if it cannot follow a peer's proof that its epoch has ended.
+enum UnusableEnding {
+    Fatal(ReplicaError),
+    /// The replica stays in its epoch, and raises an alarm.
+    Alarm {
+        detail: String,
+    },
+    /// The replica stays in its epoch.
+    Ignored,
+}
+
+/// Decides what to do about an `error` from recording a peer's proof that the epoch has ended, and logs it
+/// unless it is fatal. `recovery_alarm` is set to the first refusal of a recovery root.
+fn handle_unusable_ending(error: ReplicaError, recovery_alarm: &OnceLock<String>) -> UnusableEnding {
+    let ReplicaError::Ending { error: cause, .. } = &error else { return UnusableEnding::Fatal(error) };
+    if matches!(cause, EpochEndProofError::NewerRules { .. }) {
+        // The proof is valid, but the next epoch needs a newer release.
+        return UnusableEnding::Fatal(error);
+    }
+    if matches!(cause, EpochEndProofError::WouldRollBack { .. }) {
+        // A recovery root would discard committed blocks. The peer presents that root again at each
+        // handshake, so raise the alarm only once.
+        let is_first_refusal = recovery_alarm.set(cause.to_string()).is_ok();
+        if !is_first_refusal {
+            return UnusableEnding::Ignored;
+        }
+        tracing::error!(target: LOG_TARGET, "{cause}");
+        return UnusableEnding::Alarm { detail: cause.to_string() };
+    }
+    tracing::warn!(target: LOG_TARGET, %error, "a peer claims a later epoch, but its proof is invalid");
+    UnusableEnding::Ignored
 }

@@ -106,29 +106,12 @@ fn authorize(
     cluster: Digest,
     look_up: impl Fn(&PublicKey, bool) -> Result<KeyHolder, KeyDenial>,
 ) -> Result<(), Refusal> {
-    let Some(&ClientKey(peer)) = request.extensions().get() else {
-        return Err(Refusal::new(Denial::Missing, "the connection has no client key"));
-    };
-    // With a session grant, the peer acts on behalf of the key that signed it.
-    let key = match request.headers().get(header::AUTHORIZATION) {
-        Some(grant) => SessionGrant::verify(grant, cluster, peer, wall_clock())
-            .map_err(|why| Refusal::new(Denial::Expired, why))?,
-        None => peer,
-    };
+    let key = acting_key(request, cluster)?;
     let path = request.uri().path();
     let scopes = required_scopes(path);
     let is_telemetry_route = scopes.contains(&TokenScope::Ingest);
     let holder = look_up(&key, is_telemetry_route).map_err(|denial| describe_denial(denial, key.id()))?;
-    let (role, scope) = match holder {
-        KeyHolder::Operator => ("an operator", TokenScope::Operator),
-        // A proposer submits its proposals on the operators' route, and may otherwise only read.
-        KeyHolder::Proposer if path.starts_with(crate::routes::OPERATOR_REQUESTS) => {
-            ("a proposer", TokenScope::Operator)
-        }
-        KeyHolder::Proposer => ("a proposer", TokenScope::Read),
-        KeyHolder::Agent => ("an agent", TokenScope::Agent),
-        KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
-    };
+    let (role, scope) = role_and_scope(&holder, path);
     // Every role may use the routes without a scope, and may fetch roots, which it needs to follow epochs.
     let is_allowed = scopes.is_empty() || scopes.contains(&scope) || path.starts_with("/v1/roots/");
     if !is_allowed {
@@ -143,6 +126,29 @@ fn authorize(
         request.extensions_mut().insert(ClientName(format!("relay {name}").into()));
     }
     Ok(())
+}
+
+/// Returns the key on whose behalf the request acts: the signer of its session grant, or else the client's own.
+fn acting_key(request: &Request, cluster: Digest) -> Result<PublicKey, Refusal> {
+    let Some(&ClientKey(peer)) = request.extensions().get() else {
+        return Err(Refusal::new(Denial::Missing, "the connection has no client key"));
+    };
+    let Some(grant) = request.headers().get(header::AUTHORIZATION) else { return Ok(peer) };
+    SessionGrant::verify(grant, cluster, peer, wall_clock()).map_err(|why| Refusal::new(Denial::Expired, why))
+}
+
+/// Returns the name of the holder's role, for error messages, and the scope that it has on `path`.
+fn role_and_scope(holder: &KeyHolder, path: &str) -> (&'static str, TokenScope) {
+    match holder {
+        KeyHolder::Operator => ("an operator", TokenScope::Operator),
+        // A proposer submits its proposals on the operators' route, and may otherwise only read.
+        KeyHolder::Proposer if path.starts_with(crate::routes::OPERATOR_REQUESTS) => {
+            ("a proposer", TokenScope::Operator)
+        }
+        KeyHolder::Proposer => ("a proposer", TokenScope::Read),
+        KeyHolder::Agent => ("an agent", TokenScope::Agent),
+        KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
+    }
 }
 
 fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {

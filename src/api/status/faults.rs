@@ -6,8 +6,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 use super::{
-    NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus, StatusSnapshot, StopStatus,
-    TargetStatus, VitalKind,
+    NotReady, NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus, StatusSnapshot,
+    StopStatus, TargetStatus, VitalKind,
 };
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
@@ -184,26 +184,9 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
 
 /// Returns the faults that the replica observes in itself: its readiness, alarms, dependencies and disk.
 fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
-    let own = |kind, cause: &str| Fault::new(kind, Subject::Replica(status.replica.clone()), cause);
-    let mut faults = Vec::from_iter(status.not_ready.iter().map(|not_ready| {
-        let fault = match not_ready.reason {
-            NotReadyReason::NoQuorum => Fault::new(ProblemKind::QuorumLost, Subject::Cluster, ""),
-            NotReadyReason::Starting => own(ProblemKind::NotSigning, "it is starting"),
-            NotReadyReason::JournalRefused => own(ProblemKind::NotSigning, "its journal is lost or too old"),
-            NotReadyReason::EpochClosed => own(ProblemKind::NotSigning, "it has closed its epoch"),
-            NotReadyReason::KeyInUse => own(ProblemKind::NotSigning, "another process uses its key"),
-            NotReadyReason::Diverged => {
-                own(ProblemKind::NotSigning, "its state differs from the certified one")
-            }
-            NotReadyReason::CatchingUp => own(ProblemKind::CatchingUp, ""),
-            NotReadyReason::StoreFailing => {
-                own(ProblemKind::DatabaseFailing, &status.store.state.as_str().replace('_', " "))
-            }
-            NotReadyReason::StoreBehind => own(ProblemKind::DatabaseFailing, "it is far behind"),
-            NotReadyReason::ClockOff => own(ProblemKind::WrongClock, ""),
-        };
-        fault.details([not_ready.detail.clone()])
-    }));
+    let own = |kind, cause: &str| own_fault(status, kind, cause);
+    let mut faults =
+        Vec::from_iter(status.not_ready.iter().map(|not_ready| not_ready_fault(status, not_ready)));
     for alarm in &status.alarms {
         let cause = format!("{} caused by {}", alarm.kind.as_str(), alarm.replica);
         let times = format_count(usize::try_from(alarm.count).unwrap_or(usize::MAX), "time");
@@ -222,26 +205,57 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     );
     let warnings = status.vitals.iter().filter_map(|vital| vital.warning.as_ref());
     faults.extend(warnings.map(|warning| own(ProblemKind::Declining, warning)));
-    let free_bytes =
-        status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom).map(|disk| disk.now);
-    let free_mib = free_bytes.map(|bytes| bytes.div_euclid(BYTES_PER_MIB));
-    if let Some(free_mib) = free_mib
-        && free_mib < DISK_WARNING_MIB
-    {
-        let fault = own(ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
-        faults.push(fault.paging_only_if(free_mib < DISK_PAGE_MIB));
-    }
-    // Each recovery from a lost quorum skips a fixed number of heights. No block has them, so a gap that is
-    // a multiple of that number loses nothing.
-    let lacks_blocks = |gap: &super::GapStatus| {
-        let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
-        !heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET)
-    };
-    if let Some(gap) = status.store.gap.filter(lacks_blocks) {
-        let detail = format!("it lacks the blocks from {} to {}", gap.first, gap.last);
-        faults.push(own(ProblemKind::DatabaseGap, "").details([detail]));
-    }
+    faults.extend(disk_fault(status));
+    faults.extend(database_gap_fault(status));
     faults
+}
+
+/// Creates a fault whose subject is this replica.
+fn own_fault(status: &StatusSnapshot, kind: ProblemKind, cause: &str) -> Fault {
+    Fault::new(kind, Subject::Replica(status.replica.clone()), cause)
+}
+
+/// Returns the fault that stands for one reason why this replica is not ready.
+fn not_ready_fault(status: &StatusSnapshot, not_ready: &NotReady) -> Fault {
+    let own = |kind, cause: &str| own_fault(status, kind, cause);
+    let fault = match not_ready.reason {
+        NotReadyReason::NoQuorum => Fault::new(ProblemKind::QuorumLost, Subject::Cluster, ""),
+        NotReadyReason::Starting => own(ProblemKind::NotSigning, "it is starting"),
+        NotReadyReason::JournalRefused => own(ProblemKind::NotSigning, "its journal is lost or too old"),
+        NotReadyReason::EpochClosed => own(ProblemKind::NotSigning, "it has closed its epoch"),
+        NotReadyReason::KeyInUse => own(ProblemKind::NotSigning, "another process uses its key"),
+        NotReadyReason::Diverged => own(ProblemKind::NotSigning, "its state differs from the certified one"),
+        NotReadyReason::CatchingUp => own(ProblemKind::CatchingUp, ""),
+        NotReadyReason::StoreFailing => {
+            own(ProblemKind::DatabaseFailing, &status.store.state.as_str().replace('_', " "))
+        }
+        NotReadyReason::StoreBehind => own(ProblemKind::DatabaseFailing, "it is far behind"),
+        NotReadyReason::ClockOff => own(ProblemKind::WrongClock, ""),
+    };
+    fault.details([not_ready.detail.clone()])
+}
+
+/// Returns a fault if little disk space is free. It pages only below [`DISK_PAGE_MIB`].
+fn disk_fault(status: &StatusSnapshot) -> Option<Fault> {
+    let free_bytes = status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom)?.now;
+    let free_mib = free_bytes.div_euclid(BYTES_PER_MIB);
+    if free_mib >= DISK_WARNING_MIB {
+        return None;
+    }
+    let fault = own_fault(status, ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
+    Some(fault.paging_only_if(free_mib < DISK_PAGE_MIB))
+}
+
+/// Returns a fault if the database lacks a range of blocks.
+fn database_gap_fault(status: &StatusSnapshot) -> Option<Fault> {
+    let gap = status.store.gap?;
+    let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
+    if heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET) {
+        // Each recovery from a lost quorum skips this many heights. No block has them, so nothing is lost.
+        return None;
+    }
+    let detail = format!("it lacks the blocks from {} to {}", gap.first, gap.last);
+    Some(own_fault(status, ProblemKind::DatabaseGap, "").details([detail]))
 }
 
 /// Returns the fault of a peer that is disconnected or does not vote. It pages only if no further replica may
@@ -337,10 +351,11 @@ fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
 
 /// Returns the faults for sources that reach too few replicas, replicas that lack a source, and lost samples.
 fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
-    let about =
-        |kind, source: &SourceId, cause: &str| Fault::new(kind, Subject::Source(source.to_string()), cause);
     let unseen = status.margin.iter().flat_map(|margin| &margin.unseen_sources);
-    let mut faults = Vec::from_iter(unseen.map(|source| about(ProblemKind::SourceUnreadable, source, "")));
+    let unreadable = |source: &SourceId| {
+        Fault::new(ProblemKind::SourceUnreadable, Subject::Source(source.to_string()), "")
+    };
+    let mut faults = Vec::from_iter(unseen.map(unreadable));
     // The remaining faults are normal until every relay has reached this replica.
     if context.is_warming_up {
         return faults;
@@ -351,29 +366,31 @@ fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         let cause = format!("it receives nothing from {}", comma_separated(sources));
         faults.push(Fault::new(ProblemKind::UnevenTelemetry, subject, cause).caused_by([down]));
     }
-    // Only a gap in the data or a relay that is down is a fault. Points that were rejected without causing a
-    // gap belong to series that no policy reads.
-    for counts in &status.sources {
-        let SourceStatus { source: Some(source), unknown: gap, unheard: is_relay_down, over_quota, .. } =
-            counts
-        else {
-            continue; // This row combines the sources that are not tracked individually.
-        };
-        let gap = gap.as_ref();
-        if gap.is_some() || *is_relay_down {
-            // A replica of an earlier release reports no cause.
-            let cause = gap.map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
-            let mut loss = about(ProblemKind::SourceLoss, source, cause).since(gap.map(|gap| gap.since_ms));
-            if let Some(relay) = gap.and_then(|gap| gap.relay.as_ref()) {
-                let relay = relay.escape_debug();
-                loss = loss.next(format!(
-                    "start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"
-                ));
-            }
-            faults.push(loss.details(over_quota.map(|over| format!("source {source} {over}"))));
-        }
-    }
+    faults.extend(status.sources.iter().filter_map(source_loss_fault));
     faults
+}
+
+/// Returns a fault if a source's data has a gap, or a relay that forwards it is down. Points that were
+/// rejected without causing a gap are no fault, because they belong to series that no policy reads.
+fn source_loss_fault(row: &SourceStatus) -> Option<Fault> {
+    let SourceStatus { source: Some(source), unknown: gap, unheard: is_relay_down, over_quota, .. } = row
+    else {
+        return None; // This row combines the sources that are not tracked individually.
+    };
+    let gap = gap.as_ref();
+    if gap.is_none() && !is_relay_down {
+        return None;
+    }
+    // A replica of an earlier release reports no cause.
+    let cause = gap.map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
+    let subject = Subject::Source(source.to_string());
+    let mut loss = Fault::new(ProblemKind::SourceLoss, subject, cause).since(gap.map(|gap| gap.since_ms));
+    if let Some(relay) = gap.and_then(|gap| gap.relay.as_ref()) {
+        let relay = relay.escape_debug();
+        loss = loss
+            .next(format!("start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"));
+    }
+    Some(loss.details(over_quota.map(|over| format!("source {source} {over}"))))
 }
 
 fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mut Vec<Fault>) {

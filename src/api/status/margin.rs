@@ -64,14 +64,13 @@ impl Margin {
                 || summary.patterns.iter().any(|noted| !noted.pattern.is_passive())
         };
         let working: BTreeSet<_> = size.indices().filter(|replica| !missing.contains(replica)).collect();
-        // `None` means that the quorum is lost.
+        // This is the number of working replicas beyond a quorum, or `None` if the quorum is lost.
         let spare = working.len().checked_sub(size.quorum());
-        let mut by_owner: BTreeMap<&str, usize> = BTreeMap::new();
-        for owner in working.iter().filter_map(|replica| operators.owner_of(*replica)) {
-            *by_owner.entry(owner).or_default() += 1;
-        }
         // An owner is critical if it runs more working replicas than the quorum can spare.
-        by_owner.retain(|_, count| spare.is_some_and(|spare| *count > spare));
+        let critical_owners = match spare {
+            Some(spare) => owners_with_more_than(spare, &working, operators).map(str::to_owned).collect(),
+            None => BTreeSet::new(),
+        };
         let difference =
             |have: usize, need: usize| have.checked_signed_diff(need).map_or(0, |signed| signed as i64);
         Self {
@@ -79,7 +78,7 @@ impl Margin {
             liars: difference(size.max_faults(), replicas.iter().filter(may_lie).count()),
             missing,
             critical_replicas: if spare == Some(0) { working } else { BTreeSet::new() },
-            critical_owners: by_owner.into_keys().map(str::to_owned).collect(),
+            critical_owners,
             ..Self::default()
         }
     }
@@ -180,6 +179,20 @@ impl fmt::Display for Margin {
         }
         Ok(())
     }
+}
+
+/// Returns the owners that each run more than `count` of these replicas.
+fn owners_with_more_than<'a>(
+    count: usize,
+    replicas: &BTreeSet<ReplicaIndex>,
+    operators: &'a Operators,
+) -> impl Iterator<Item = &'a str> {
+    let mut by_owner: BTreeMap<&str, usize> = BTreeMap::new();
+    for owner in replicas.iter().filter_map(|replica| operators.owner_of(*replica)) {
+        *by_owner.entry(owner).or_default() += 1;
+    }
+    by_owner.retain(|_, owned| *owned > count);
+    by_owner.into_keys()
 }
 
 #[cfg(test)]

@@ -149,29 +149,24 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
     let is_watch_page = path == routes::WATCH_PAGE && request.method().is_safe();
     let access =
         if is_watch_page { PathAccess::Needs(routes::READER_SCOPES) } else { PathAccess::for_path(path) };
+    if access == PathAccess::Open {
+        return next.run(request).await;
+    }
     // A browser cannot send a bearer token, so the watcher's page also accepts the token as a password. No
     // other route does, so a browser's stored login cannot change anything.
     let password = if is_watch_page { basic_password(request.headers()) } else { None };
-    // This is the request's token, or `None` for a path that needs none.
-    let admitted = match (access, bearer_token(request.headers()).or(password.as_deref())) {
-        (PathAccess::Open, _) => Ok(None),
-        (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
-        (PathAccess::Telemetry(_) | PathAccess::Needs(_), Some(token)) => {
-            let tokens = guard.tokens.borrow();
-            let admitted = tokens.authorize(token, access.scopes(), wall_clock());
-            admitted.cloned().map(Some)
-        }
+    let admitted = match bearer_token(request.headers()).or(password.as_deref()) {
+        Some(token) => guard.tokens.borrow().authorize(token, access.scopes(), wall_clock()).cloned(),
+        None => Err(Denial::Missing),
     };
     match admitted {
         Ok(token) => {
-            if let Some(token) = token {
-                // A token that lists no sources may post for any.
-                if !token.sources.is_empty() {
-                    request.extensions_mut().insert(AllowedSources(Arc::new(token.sources)));
-                }
-                request.extensions_mut().insert(ClientName(format!("token {}", token.name.as_str()).into()));
-                request.extensions_mut().insert(token.name);
+            // A token that lists no sources may post for any.
+            if !token.sources.is_empty() {
+                request.extensions_mut().insert(AllowedSources(Arc::new(token.sources)));
             }
+            request.extensions_mut().insert(ClientName(format!("token {}", token.name.as_str()).into()));
+            request.extensions_mut().insert(token.name);
             next.run(request).await
         }
         Err(denial) => {

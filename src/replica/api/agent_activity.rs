@@ -21,7 +21,7 @@ use quorate_explain::{
     problems::{Fault, ProblemKind, Subject},
     text::{escape_line, format_count},
 };
-use quorate_knowledge::fold::{ReplicatedState, TargetControls};
+use quorate_knowledge::fold::ReplicatedState;
 use quorate_runtime::clock::steady_clock;
 use quorate_types::{CycleNumber, KeyId, Millis, PublicKey, TargetId, UnixMillis};
 
@@ -95,6 +95,57 @@ struct AgentReports {
 impl AgentActivityState {
     fn last_seen(&self, target: &TargetId) -> Option<UnixMillis> {
         self.last_requests.get(target).copied().max(self.last_readers.get(target).map(|(_, at)| *at))
+    }
+
+    /// Returns whether an agent has sent no report recently. Without any report, the silence counts from this
+    /// replica's start, because an agent that cannot log in exits before its first report.
+    fn is_silent(&self, key: KeyId, now: UnixMillis) -> bool {
+        let last_report = self.reports.get(&key).map_or(self.started, |reports| reports.newest);
+        now.since(last_report) >= SILENCE_TIMEOUT
+    }
+
+    /// Returns the agent that last reported being able to read the target, if it did so recently.
+    fn working_agent(&self, target: &TargetId, now: UnixMillis) -> Option<KeyId> {
+        let &(key, reported_at) = self.last_readers.get(target)?;
+        (now.since(reported_at) < SILENCE_TIMEOUT).then_some(key)
+    }
+
+    /// Returns, for each agent, the bound targets that it is silent about or cannot read while another agent can.
+    fn targets_by_failing_agent<'a>(
+        &self,
+        state: &'a ReplicatedState,
+        now: UnixMillis,
+    ) -> BTreeMap<KeyId, Vec<&'a TargetId>> {
+        let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
+        for (index, Target { id, .. }) in state.genesis().present_targets() {
+            let Some(working_agent) = self.working_agent(id, now) else { continue };
+            let Some(controls) = state.operator_state().target(index) else { continue };
+            let other_agents =
+                controls.bound_agent_keys().map(PublicKey::id).filter(|key| *key != working_agent);
+            for key in other_agents {
+                let cannot_read =
+                    || self.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
+                if self.is_silent(key, now) || cannot_read() {
+                    failing.entry(key).or_default().push(id);
+                }
+            }
+        }
+        failing
+    }
+
+    /// Returns the fault for an agent that fails for these `targets`. Its subject is the first of them.
+    fn agent_fault(&self, key: KeyId, targets: &[&TargetId], now: UnixMillis) -> Fault {
+        let is_silent = self.is_silent(key, now);
+        let what = if is_silent { "does not report" } else { "cannot read" };
+        let cause = format!(
+            "the agent with keyid {:.12} {what} {}",
+            key.to_string(),
+            format_count(targets.len(), "target")
+        );
+        // A silent agent has sent no current engine error.
+        let error = if is_silent { None } else { self.engine_errors.get(targets[0]) };
+        let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
+        fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
     }
 }
 
@@ -221,44 +272,8 @@ impl AgentActivity {
     /// target that no agent can read is reported as a fault of the target instead.
     pub(crate) fn failing_agents(&self, state: &ReplicatedState, now: UnixMillis) -> Vec<Fault> {
         let activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_recent = |time: UnixMillis| now.since(time) < SILENCE_TIMEOUT;
-        // Silence without any report counts from the start, because an agent that cannot log in exits before
-        // its first report.
-        let is_silent = |key: &KeyId| {
-            let last_report = activity.reports.get(key).map_or(activity.started, |reports| reports.newest);
-            !is_recent(last_report)
-        };
-
-        let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
-        for (index, Target { id, .. }) in state.genesis().present_targets() {
-            let Some((working_agent, _)) = activity.last_readers.get(id).filter(|(_, at)| is_recent(*at))
-            else {
-                continue; // No agent can read this target.
-            };
-            let keys =
-                state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
-            for key in keys.map(PublicKey::id).filter(|key| key != working_agent) {
-                let cannot_read =
-                    || activity.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
-                if is_silent(&key) || cannot_read() {
-                    failing.entry(key).or_default().push(id);
-                }
-            }
-        }
-
-        let fault = |key: KeyId, targets: &[&TargetId]| {
-            let what = if is_silent(&key) { "does not report" } else { "cannot read" };
-            let cause = format!(
-                "the agent with keyid {:.12} {what} {}",
-                key.to_string(),
-                format_count(targets.len(), "target")
-            );
-            // A silent agent has sent no current engine error.
-            let error = if is_silent(&key) { None } else { activity.engine_errors.get(targets[0]) };
-            let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
-            fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
-        };
-        failing.into_iter().map(|(key, targets)| fault(key, &targets)).collect()
+        let failing = activity.targets_by_failing_agent(state, now);
+        failing.into_iter().map(|(key, targets)| activity.agent_fault(key, &targets, now)).collect()
     }
 
     /// Stores each target's newest engine error. The first error of a plan is also queued for

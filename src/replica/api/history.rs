@@ -130,23 +130,9 @@ async fn read_stored(
     let since = filter.since.unwrap_or_default();
     let until = filter.until.unwrap_or(now);
 
-    // Report the gaps before and between the recorded periods that overlap the requested period.
-    let mut missing = Vec::new();
-    let mut previous_end = None;
-    for (start, end) in recorded.periods {
-        let is_gap_requested = since < start && previous_end.is_none_or(|gap_start| gap_start < until);
-        if is_gap_requested {
-            missing.push(match previous_end {
-                Some(gap_start) => {
-                    format!("entries from {} to {}", format_date(gap_start), format_date(start))
-                }
-                None => format!("some or all entries before {}", format_date(start)),
-            });
-        }
-        previous_end = Some(end);
-    }
+    let mut missing = describe_gaps(&recorded.periods, since, until);
 
-    if let Some(end) = previous_end
+    if let Some(&(_, end)) = recorded.periods.last()
         && until.min(now).since(end) > TOLERATED_LAG
     {
         missing.push(format!("entries after {}, because its database is behind", format_date(end)));
@@ -162,4 +148,20 @@ async fn read_stored(
         missing.push(format!("findings before {}, the start of its oldest window", format_date(oldest)));
     }
     Ok((entries, missing))
+}
+
+/// Describes each gap before or between the `recorded` periods that overlaps the time from `since` to `until`.
+fn describe_gaps(recorded: &[(UnixMillis, UnixMillis)], since: UnixMillis, until: UnixMillis) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if let Some(&(first_start, _)) = recorded.first()
+        && since < first_start
+    {
+        gaps.push(format!("some or all entries before {}", format_date(first_start)));
+    }
+    for (&(_, gap_start), &(gap_end, _)) in recorded.iter().zip(recorded.iter().skip(1)) {
+        if since < gap_end && gap_start < until {
+            gaps.push(format!("entries from {} to {}", format_date(gap_start), format_date(gap_end)));
+        }
+    }
+    gaps
 }

@@ -118,16 +118,17 @@ async fn post_operator_request(
         return Ok(if is_suspended { (StatusCode::ACCEPTED, Json(done)).into_response() } else { queued() });
     }
 
-    // The request was already ordered, through another replica or an earlier submission.
     let requests = Arc::clone(&api.requests.borrow());
     if let Some(known) = requests.outcome_for_signer(digest, &request.operator().name) {
+        // The request was already ordered, through another replica or an earlier submission.
         return Ok(Json(known.clone()).into_response());
     }
-    // Another signer has already submitted this body. A proposal is identified by its digest alone, so under
-    // rules version 3 a second one would replace the first.
-    if requests.outcome(digest).is_some()
-        && matches!(request.request().request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
-    {
+    let is_submitted_by_other_signer = requests.outcome(digest).is_some();
+    let is_proposal =
+        matches!(request.request().request, OperatorAction::Proposal { action: ProposalAction::Submit(_) });
+    if is_submitted_by_other_signer && is_proposal {
+        // A proposal is identified by its digest alone, so under rules version 3 a second one would replace
+        // the first.
         return Err(ApiError::Conflict(IDENTICAL_REQUEST.to_owned()));
     }
 
@@ -145,6 +146,12 @@ async fn post_operator_request(
         }
     }
 
+    submit_request(&api, &request).await?;
+    Ok(queued())
+}
+
+/// Queues a request for consensus, on behalf of the proposer or operator that signed it.
+async fn submit_request(api: &AgentApi, request: &VerifiedOperatorRequest) -> Result<(), ApiError> {
     let signer = request.operator().key.id();
     let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
     if request.is_from_proposer() {
@@ -152,7 +159,7 @@ async fn post_operator_request(
     } else {
         api.submitter.submit(SubmissionKind::OperatorRequest, signer, command).await?;
     }
-    Ok(queued())
+    Ok(())
 }
 
 /// Verifies that an operator or a proposer has signed the request, and counts a rejection if not.

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::{AgentApi, ApiError, poll_feed};
 use quorate_api::{PlanPage, routes};
 use quorate_documents::{certified::Certified, plan::Plan};
-use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
+use quorate_execute::feed::{Feed, MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
 use quorate_runtime::causes::error_chain;
 use quorate_store::ArchiveReader;
 use quorate_types::{CycleNumber, Digest, TargetId};
@@ -97,16 +97,7 @@ async fn get_plans(
 ) -> Result<Response, ApiError> {
     let Query(PlansQuery { target, after, before, wait }) = query?;
     let range = PlanRange::new(after, before);
-    let found = poll_feed(&api, wait, |feed| {
-        // Do not long-poll for an unknown target.
-        let Some(plans) = feed.plans(&target) else { return Some(FeedPlans::UnknownTarget) };
-        // Keep waiting until the target has a plan above `after`.
-        if plans.back()?.document().seq <= range.after {
-            return None;
-        }
-        let by_sequence = plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan)));
-        Some(FeedPlans::Found(by_sequence.collect()))
-    });
+    let found = poll_feed(&api, wait, |feed| find_plans_in_feed(feed, &target, range.after));
     let (mut plans_by_seq, is_in_force) = match found.await {
         Some(FeedPlans::Found(plans)) => (plans, true),
         Some(FeedPlans::UnknownTarget) => (PlansBySequence::new(), false),
@@ -123,22 +114,9 @@ async fn get_plans(
         let plans = vec![wanted.envelope().clone()];
         return Ok(Json(PlanPage { plans, unavailable: None }).into_response());
     }
-    let mut unavailable_reason = None;
-    if !range.is_covered_by(&plans_by_seq) {
-        let database_result = match archive {
-            Some(Extension(archive)) => {
-                read_stored_plans(&api, &archive, &target, range, &mut plans_by_seq).await
-            }
-            None => Err(PlansUnavailable::NoDatabase),
-        };
-        if !range.is_covered_by(&plans_by_seq) {
-            let cause = match database_result {
-                Ok(()) => PlansUnavailable::NotStored,
-                Err(error) => error,
-            };
-            unavailable_reason = Some(cause.to_string());
-        }
-    }
+    let archive = archive.map(|Extension(archive)| archive);
+    let completed = complete_from_database(&api, archive.as_deref(), &target, range, &mut plans_by_seq).await;
+    let unavailable_reason = completed.err().map(|cause| cause.to_string());
     // A removed target is not an error while the database has its plans.
     if !is_in_force && plans_by_seq.is_empty() {
         return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
@@ -148,6 +126,34 @@ async fn get_plans(
     // Agents send `after`, and reject unknown fields in the body, so they get only the header.
     let unavailable = if after.is_none() { unavailable_reason } else { None };
     Ok((header, Json(PlanPage { plans, unavailable })).into_response())
+}
+
+/// Returns the target's plans that are in memory, or `None` to keep waiting until it has one above `after`.
+fn find_plans_in_feed(feed: &Feed, target: &TargetId, after: CycleNumber) -> Option<FeedPlans> {
+    // Do not long-poll for an unknown target.
+    let Some(plans) = feed.plans(target) else { return Some(FeedPlans::UnknownTarget) };
+    let newest = plans.back()?;
+    if newest.document().seq <= after {
+        return None;
+    }
+    let by_sequence = plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan)));
+    Some(FeedPlans::Found(by_sequence.collect()))
+}
+
+/// Reads the database if `known` lacks plans of `range`, and adds them. Fails if some are still missing.
+async fn complete_from_database(
+    api: &AgentApi,
+    archive: Option<&ArchiveReader>,
+    target: &TargetId,
+    range: PlanRange,
+    known: &mut PlansBySequence,
+) -> Result<(), PlansUnavailable> {
+    if range.is_covered_by(known) {
+        return Ok(());
+    }
+    let archive = archive.ok_or(PlansUnavailable::NoDatabase)?;
+    read_stored_plans(api, archive, target, range, known).await?;
+    if range.is_covered_by(known) { Ok(()) } else { Err(PlansUnavailable::NotStored) }
 }
 
 /// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database

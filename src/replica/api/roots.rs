@@ -150,8 +150,8 @@ async fn post_root(
     let Query(SubmitRootQuery { force }) = query?;
     let envelope = body?;
     let current = Arc::clone(api.feed.borrow().newest_root());
-    // The root is already in force, so this is a repeated request.
     if body_digest(&envelope) == Some(current.committee().root()) {
+        // The root is already in force, so this is a repeated request.
         let epoch = current.committee().epoch();
         let digest = current.committee().root();
         return Ok(
@@ -185,17 +185,22 @@ async fn post_root(
             .map_err(|why| reject_root(&api, &why))?;
         return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
-    // Until enough replicas have signed the root, the client takes it from one replica to the next.
     let has_enough_signatures = check_root_may_be_ordered(&next, context).is_ok();
     if !has_enough_signatures {
+        // Add this replica's signature. The client takes the root from one replica to the next.
         let envelope = Some(next.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }
-    // The quota of pending documents is charged to the first signer.
-    let signer = next.envelope().signatures().first().map_or(KeyId::ZERO, |(signer, _)| *signer);
+    queue_root(&api, &next, &envelope).await?;
+    Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
+}
+
+/// Queues a verified root for consensus. The quota of pending documents is charged to its first signer.
+async fn queue_root(api: &AgentApi, root: &VerifiedRoot, envelope: &[u8]) -> Result<(), ApiError> {
+    let signer = root.envelope().signatures().first().map_or(KeyId::ZERO, |(signer, _)| *signer);
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(SubmissionKind::Root, signer, command).await?;
-    Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
+    Ok(())
 }
 
 /// Returns the digest of an envelope's unverified body, or `None` if the envelope is malformed.
@@ -220,15 +225,17 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
     if outdated.unnamed {
         targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
     }
-    let why = if !targets.is_empty() {
+    if targets.is_empty() && outdated.complete {
+        // No outdated agent was seen, and every active agent has had time to send a request.
+        return Ok(());
+    }
+    let has_seen_outdated_agent = !targets.is_empty();
+    let why = if has_seen_outdated_agent {
         format!(
             "agents that are too old for {rules} are serving {}, and could roll plans back. Upgrade or \
                  stop them",
             format_truncated_names(&targets)
         )
-    } else if outdated.complete {
-        // No outdated agent was seen, and every active agent has had time to send a request.
-        return Ok(());
     } else {
         format!(
             "this replica or its epoch started less than {seconds} s ago, so an agent that is too old \

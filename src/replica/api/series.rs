@@ -201,20 +201,7 @@ impl SeriesListBody {
 
         self.next = (end < unselected.len()).then_some(end);
         if self.next.is_none() {
-            chunk.push(b']');
-            let histograms: Vec<_> = catalog
-                .histograms()
-                .map(|(source, name, bounds)| ServedHistogram {
-                    source: source.clone(),
-                    name: name.to_owned(),
-                    bounds: bounds.to_vec(),
-                })
-                .collect();
-            if !histograms.is_empty() {
-                chunk.extend(br#","histograms":"#);
-                serde_json::to_writer(&mut chunk, &histograms)?;
-            }
-            chunk.push(b'}');
+            write_response_end(&mut chunk, catalog)?;
         }
         Ok(chunk.into())
     }
@@ -230,6 +217,25 @@ impl HttpBody for SeriesListBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         Poll::Ready(self.next.take().map(|from| self.serialize_chunk(from).map(Frame::data)))
     }
+}
+
+/// Closes the list of series, adds the histograms' bucket bounds if there are any, and closes the response.
+fn write_response_end(chunk: &mut Vec<u8>, catalog: &Catalog) -> serde_json::Result<()> {
+    chunk.push(b']');
+    let histograms: Vec<_> = catalog
+        .histograms()
+        .map(|(source, name, bounds)| ServedHistogram {
+            source: source.clone(),
+            name: name.to_owned(),
+            bounds: bounds.to_vec(),
+        })
+        .collect();
+    if !histograms.is_empty() {
+        chunk.extend(br#","histograms":"#);
+        serde_json::to_writer(&mut *chunk, &histograms)?;
+    }
+    chunk.push(b'}');
+    Ok(())
 }
 
 #[cfg(test)]

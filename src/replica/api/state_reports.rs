@@ -17,7 +17,10 @@ use axum::{
 
 use super::{AgentApi, ApiError, RejectionStage, SubmissionKind, receipts};
 use quorate_api::{StateReportResponse, routes};
-use quorate_documents::state_report::{STATE_REPORT_LIFETIME, TargetReadResult, VerifiedStateReport};
+use quorate_documents::{
+    receipt::ReceiptError,
+    state_report::{STATE_REPORT_LIFETIME, TargetReadResult, VerifiedStateReport},
+};
 use quorate_knowledge::{fold::TargetControls, log::command::ControlCommand};
 use quorate_runtime::clock::steady_clock;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId, UnixMillis};
@@ -67,17 +70,8 @@ async fn post_state_report(
     let bound_keys = |target: &TargetId| {
         operations.target(genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
     };
-    let verified = VerifiedStateReport::verify(&body?, bound_keys, api.members.committee.cluster()).map_err(
-        |error| {
-            // Everything that agents submit is counted under the kind `Receipt`.
-            api.refused.increment(
-                SubmissionKind::Receipt,
-                RejectionStage::Api,
-                receipts::rejection_label(&error),
-            );
-            receipts::rejection_error(&error, None)
-        },
-    )?;
+    let verified = VerifiedStateReport::verify(&body?, bound_keys, api.members.committee.cluster())
+        .map_err(|error| reject_report(&api, &error))?;
     let report = verified.report();
     let signer = verified.signer();
     check_timestamp(report.at, now)?;
@@ -99,12 +93,20 @@ async fn post_state_report(
         }
     }
 
-    if changed_targets.len() < report.targets.len() {
+    let has_unchanged_target = changed_targets.len() < report.targets.len();
+    if has_unchanged_target {
         return Ok((StatusCode::OK, Json(StateReportResponse { news: changed_targets })));
     }
     let command = ControlCommand::StateReport { envelope: verified.envelope().to_json() };
     api.submitter.submit(SubmissionKind::Receipt, signer, command).await?;
     Ok((StatusCode::ACCEPTED, Json(StateReportResponse::default())))
+}
+
+/// Counts a report that failed verification, and returns the error for the agent.
+fn reject_report(api: &AgentApi, error: &ReceiptError) -> ApiError {
+    // Everything that agents submit is counted under the kind `Receipt`.
+    api.refused.increment(SubmissionKind::Receipt, RejectionStage::Api, receipts::rejection_label(error));
+    receipts::rejection_error(error, None)
 }
 
 /// Checks that an agent's report is recent, so that an old one cannot be sent again.

@@ -166,14 +166,10 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
     });
     let nothing = format!("nothing was recorded at {}", format_date(at));
     if !is_recorded {
-        let available = periods
-            .iter()
-            .rev()
-            .take(MAX_LISTED_PERIODS)
-            .map(|(since, until)| format!("{} to {}", format_date(*since), format_date(*until)));
-        let available = Vec::from_iter(available).join(", and ");
-        let covered = if available.is_empty() { "no time yet" } else { &available };
-        return Err(ApiError::NotFound(format!("{nothing}; the records cover {}", covered)));
+        return Err(ApiError::NotFound(format!(
+            "{nothing}; the records cover {}",
+            describe_periods(&periods)
+        )));
     }
 
     // Policies are evaluated only in windows with a quorum of reports, so after a longer gap the stored
@@ -185,6 +181,16 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
         ))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Lists the newest periods as dates, newest first.
+fn describe_periods(periods: &[(UnixMillis, UnixMillis)]) -> String {
+    if periods.is_empty() {
+        return "no time yet".to_owned();
+    }
+    let newest = periods.iter().rev().take(MAX_LISTED_PERIODS);
+    let texts = newest.map(|(since, until)| format!("{} to {}", format_date(*since), format_date(*until)));
+    Vec::from_iter(texts).join(", and ")
 }
 
 #[cfg(test)]

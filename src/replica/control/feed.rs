@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
-use quorate_documents::{advice::Advice, certified::Certified, head::Head};
+use quorate_documents::{advice::Advice, certified::Certified, head::Head, plan::Plan};
 use quorate_execute::feed::{Feed, RestoredDocuments};
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange};
 use quorate_types::TargetId;
@@ -41,8 +41,9 @@ impl FeedPublisher {
     /// Applies a block's changes. `state` is the state after that block.
     pub(super) fn apply_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
         let is_reconfigured = changes.iter().any(|change| matches!(change, FoldChange::PoliciesChanged(_)));
-        // Publishing wakes all waiting agents, so skip blocks that do not affect the feed.
-        if !is_reconfigured && !changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
+        let has_new_plan = changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_)));
+        if !is_reconfigured && !has_new_plan {
+            // The feed is not affected, and publishing it would wake all waiting agents.
             return;
         }
         self.publish(|feed| {
@@ -54,12 +55,7 @@ impl FeedPublisher {
             }
             for change in changes {
                 if let FoldChange::PlanLogged(plan) = change {
-                    // Share the state's copy of the plan to save memory. The state has none if a newer plan
-                    // follows in this block.
-                    let newest = state
-                        .newest_plan(&plan.document().target)
-                        .filter(|newest| newest.digest() == plan.digest());
-                    feed.insert_plan(newest.map_or_else(|| Arc::new(Certified::clone(plan)), Arc::clone));
+                    feed.insert_plan(shared_copy(plan, state));
                 }
             }
         });
@@ -89,4 +85,13 @@ impl FeedPublisher {
 
 fn present_targets(state: &ReplicatedState) -> BTreeSet<TargetId> {
     state.genesis().present_targets().map(|(_, target)| target.id.clone()).collect()
+}
+
+/// Returns the state's own copy of a logged plan, to save memory. The state has none if a newer plan follows in
+/// the same block, and the plan is then cloned.
+fn shared_copy(plan: &Certified<Plan>, state: &ReplicatedState) -> Arc<Certified<Plan>> {
+    match state.newest_plan(&plan.document().target) {
+        Some(newest) if newest.digest() == plan.digest() => Arc::clone(newest),
+        Some(_) | None => Arc::new(plan.clone()),
+    }
 }

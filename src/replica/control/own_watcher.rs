@@ -111,41 +111,39 @@ impl OwnWatcher {
     fn is_covered(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
         let key = key.strip_prefix("warning/").unwrap_or(key);
         let (kind, name) = key.split_once('/').unwrap_or((key, ""));
-        let kind_is = |other: ProblemKind| other.as_str() == kind;
-        let policies = genesis.map_or(&[][..], |genesis| &genesis.policies);
-        let mut remedies = policies.iter().filter(|policy| is_remedy(policy));
-        let has_page = |policy: &Policy, scope| self.has_page(policy, scope, now);
-        let lacks_gauges = |policy: &Policy| self.is_down(now) || has_page(policy, IncidentScope::Outage);
-        if kind_is(ProblemKind::NoTelemetry) || kind_is(ProblemKind::SourceSilent) {
-            // The name is a source, or empty for all sources. It is silent because the watcher or its engine
-            // fails.
-            let reads_source = |policy: &Policy| {
-                let mut sources =
-                    policy.selectors().into_iter().filter_map(|selector| selector.source.as_ref());
-                name.is_empty() || sources.any(|source| source.as_str() == name)
-            };
-            let is_explained = |policy| lacks_gauges(policy) || has_page(policy, IncidentScope::Engine);
-            remedies.any(|policy| reads_source(policy) && is_explained(policy))
-        } else if kind_is(ProblemKind::TargetUnreadable) || kind_is(ProblemKind::PatternUnlisted) {
-            // The name is a target or a pattern, which cannot be read during its engine's outage. It starts
-            // with the type of that engine.
-            let engine_type = name.split('/').next();
-            let is_in_engine = |policy: &Policy| target_of(policy).split('/').next() == engine_type;
-            remedies.any(|policy| is_in_engine(policy) && has_page(policy, IncidentScope::Outage))
-        } else if kind_is(ProblemKind::UntrackedPause) {
-            // The name is a target, and the watcher already pages for its pipeline.
-            remedies.any(|policy| target_of(policy) == name && has_page(policy, IncidentScope::Pipeline))
-        } else if kind_is(ProblemKind::PauseCap) {
-            // The name is a template, and the watcher pages for the pipeline of one of its instances.
-            let is_instance = |policy: &Policy| {
-                split_instance_name(&policy.name).is_some_and(|(template, _)| template == name)
-            };
-            remedies.any(|policy| is_instance(policy) && has_page(policy, IncidentScope::Pipeline))
+        let is_kind = |other: ProblemKind| other.as_str() == kind;
+        let Some(genesis) = genesis else { return false };
+        let mut remedies = genesis.policies.iter().filter(|policy| is_remedy(policy));
+        let has_pipeline_page = |remedy: &Policy| self.has_page(remedy, IncidentScope::Pipeline, now);
+        if is_kind(ProblemKind::NoTelemetry) || is_kind(ProblemKind::SourceSilent) {
+            // The name is a source, or empty for all sources.
+            remedies.any(|remedy| reads_source(remedy, name) && self.explains_silence(remedy, now))
+        } else if is_kind(ProblemKind::TargetUnreadable) || is_kind(ProblemKind::PatternUnlisted) {
+            // The name is a target or a pattern, which cannot be read during its engine's outage.
+            remedies.any(|remedy| {
+                acts_in_same_engine(remedy, name) && self.has_page(remedy, IncidentScope::Outage, now)
+            })
+        } else if is_kind(ProblemKind::UntrackedPause) {
+            // The name is a target.
+            remedies.any(|remedy| target_of(remedy) == name && has_pipeline_page(remedy))
+        } else if is_kind(ProblemKind::PauseCap) {
+            // The name is a template.
+            remedies.any(|remedy| is_instance_of(remedy, name) && has_pipeline_page(remedy))
         } else {
             // For all other kinds, the name may be that of the remedy itself.
-            let policy = genesis.and_then(|genesis| genesis.policy(name)).filter(|policy| is_remedy(policy));
-            policy.is_some_and(|policy| lacks_gauges(policy) || has_page(policy, IncidentScope::Pipeline))
+            let remedy = genesis.policy(name).filter(|policy| is_remedy(policy));
+            remedy.is_some_and(|remedy| self.lacks_gauges(remedy, now) || has_pipeline_page(remedy))
         }
+    }
+
+    /// Returns whether the watcher cannot produce a remedy's gauges, because it or the remedy's engine is down.
+    fn lacks_gauges(&self, remedy: &Policy, now: UnixMillis) -> bool {
+        self.is_down(now) || self.has_page(remedy, IncidentScope::Outage, now)
+    }
+
+    /// Returns whether a failure of the watcher or of a remedy's engine explains why the remedy gets no data.
+    fn explains_silence(&self, remedy: &Policy, now: UnixMillis) -> bool {
+        self.lacks_gauges(remedy, now) || self.has_page(remedy, IncidentScope::Engine, now)
     }
 
     /// Returns whether the watcher (the process that checks pipelines) has an open page of this scope for the
@@ -179,6 +177,22 @@ impl OwnWatcher {
 
 fn target_of(policy: &Policy) -> &str {
     policy.action.as_ref().map_or("", |action| action.target.as_str())
+}
+
+/// Returns whether a policy reads the source `name`. An empty name stands for all sources.
+fn reads_source(policy: &Policy, name: &str) -> bool {
+    let mut sources = policy.selectors().into_iter().filter_map(|selector| selector.source.as_ref());
+    name.is_empty() || sources.any(|source| source.as_str() == name)
+}
+
+/// Returns whether a policy's target has the same type of engine as the target or pattern `name`. That type is
+/// the first segment of both names.
+fn acts_in_same_engine(policy: &Policy, name: &str) -> bool {
+    target_of(policy).split('/').next() == name.split('/').next()
+}
+
+fn is_instance_of(policy: &Policy, template: &str) -> bool {
+    split_instance_name(&policy.name).is_some_and(|(own_template, _)| own_template == template)
 }
 
 #[cfg(test)]

@@ -196,23 +196,7 @@ impl ProblemState {
 
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let current: BTreeMap<_, _> = pages.map(|page| (page.key(), page.clone())).collect();
-        let previous = &self.paging;
-        // Two kinds of page stay out of the history: an outage (the level `Holding`), which has its own
-        // entry, and a local problem, which other replicas could not confirm.
-        let is_recorded = |page: &Problem| page.level() != ServiceLevel::Holding && !page.kind.is_local();
-        let mut entries = Vec::new();
-        for (key, page) in &current {
-            if !previous.contains_key(key) && is_recorded(page) {
-                let has_started = true;
-                entries.push(HistoryEntry::for_page(page, has_started));
-            }
-        }
-        for (key, page) in previous {
-            if !current.contains_key(key) && is_recorded(page) {
-                let has_started = false;
-                entries.push(HistoryEntry::for_page(page, has_started));
-            }
-        }
+        let entries = entries_for_changed_pages(&self.paging, &current);
         self.paging = current;
         self.add_entries(entries);
         self.shared.publish(problems);
@@ -263,4 +247,28 @@ fn assess(
         state: changed_memory,
         is_working: watch.is_watching(now) && service_level(problems) != ServiceLevel::Holding,
     }
+}
+
+/// Returns a history entry for each page that has started or ended between `previous` and `current`.
+fn entries_for_changed_pages(
+    previous: &BTreeMap<ProblemKey, Problem>,
+    current: &BTreeMap<ProblemKey, Problem>,
+) -> Vec<HistoryEntry> {
+    // Two kinds of page stay out of the history: an outage (the level `Holding`), which has its own
+    // entry, and a local problem, which other replicas could not confirm.
+    let is_recorded = |page: &Problem| page.level() != ServiceLevel::Holding && !page.kind.is_local();
+    let mut entries = Vec::new();
+    for (key, page) in current {
+        if !previous.contains_key(key) && is_recorded(page) {
+            let has_started = true;
+            entries.push(HistoryEntry::for_page(page, has_started));
+        }
+    }
+    for (key, page) in previous {
+        if !current.contains_key(key) && is_recorded(page) {
+            let has_started = false;
+            entries.push(HistoryEntry::for_page(page, has_started));
+        }
+    }
+    entries
 }

@@ -109,11 +109,15 @@ async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membershi
     }
     let needed = member.epochs.chain.peers_needed_to_prove_journal_loss();
     let mut confirming = Vec::new();
-    while confirming.len() < needed && confirming.len() + answers.len() >= needed {
+    while confirming.len() < needed {
+        let is_still_possible = confirming.len() + answers.len() >= needed;
+        if !is_still_possible {
+            return None;
+        }
         if let Ok(Some(peer)) = answers.join_next().await? {
             confirming.push(peer);
         }
     }
     confirming.sort();
-    (confirming.len() >= needed).then_some(confirming)
+    Some(confirming)
 }

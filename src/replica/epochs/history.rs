@@ -31,6 +31,7 @@ use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{
     genesis::Genesis,
     root::{Roots, VerifiedRoot},
+    rules::Rules,
 };
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Epoch, Height, SecretKey, TargetId};
@@ -141,30 +142,18 @@ impl EpochHistory {
             let (mut opened, mut recovered) = open_journal(consensus_config(&cycle_config), &directory)?;
             // An epoch after the first starts from the previous epoch's final state. Write that state if the
             // journal lacks it, which requires closing the journal first.
-            if cycle_config.committee.origin().is_some() && recovered.checkpoint_record.is_none() {
+            let follows_earlier_epoch = cycle_config.committee.origin().is_some();
+            if follows_earlier_epoch && recovered.checkpoint_record.is_none() {
                 drop(opened);
                 let reported = self.init_journal(&cycle_config, genesis, key, ended.take())?;
                 (opened, recovered) = open_journal(consensus_config(&cycle_config), &directory)?;
                 recovered.reported = reported;
             }
 
-            // Unless the journal's checkpoint ends the epoch, this is the epoch to run.
-            let Some(ending) =
-                recovered.checkpoint_record.as_ref().and_then(EpochEndProof::from_checkpoint_record)
-            else {
-                if cycle_config.genesis.rules.suspects_before_view_changes() {
-                    opened.enable_suspicions();
-                }
-                if cycle_config.genesis.rules.writes_batches_on_arrival() {
-                    opened.write_batches_on_arrival();
-                }
-                // Under rules version 1, a peer may run a release that only supports version 1 formats, and
-                // this replica may be downgraded to one.
-                let opened = if cycle_config.genesis.rules.allows_outlines_and_checksums() {
-                    opened
-                } else {
-                    opened.restrict_to_format_1()
-                };
+            let ending = recovered.checkpoint_record.as_ref().and_then(EpochEndProof::from_checkpoint_record);
+            let Some(ending) = ending else {
+                // The epoch has not ended, so it is the one to run.
+                let opened = configure_for_rules(opened, cycle_config.genesis.rules);
                 return Ok(Some(EnteredEpoch { cycle_config, opened, recovered }));
             };
             drop(opened);
@@ -204,9 +193,7 @@ impl EpochHistory {
         };
         // An earlier report is only relevant if the window length is unchanged.
         let has_same_window = previous.genesis.parameters.window == config.genesis.parameters.window;
-        let is_report =
-            |record: &&SigningRecord| has_same_window && matches!(record, SigningRecord::Report { .. });
-        let last_report = recovered.signing_records.iter().rev().find(is_report).cloned();
+        let last_report = if has_same_window { newest_report(&recovered.signing_records) } else { None };
 
         // Use the checkpoint if it is the state that the new root names. Otherwise replay the blocks after
         // it.
@@ -336,4 +323,25 @@ fn random_salt() -> Result<Salt, ReplicaError> {
     let mut bytes = [0; SALT_BYTES];
     getrandom::fill(&mut bytes).map_err(|error| ReplicaError::Random(error.to_string()))?;
     Ok(Salt::new(bytes))
+}
+
+/// Enables the consensus features and formats that `rules` allow.
+fn configure_for_rules(mut opened: OpenedConsensus, rules: Rules) -> OpenedConsensus {
+    if rules.suspects_before_view_changes() {
+        opened.enable_suspicions();
+    }
+    if rules.writes_batches_on_arrival() {
+        opened.write_batches_on_arrival();
+    }
+    if rules.allows_outlines_and_checksums() {
+        opened
+    } else {
+        // Under rules version 1, a peer may run a release that only supports version 1 formats, and this
+        // replica may be downgraded to one.
+        opened.restrict_to_format_1()
+    }
+}
+
+fn newest_report(records: &[SigningRecord]) -> Option<SigningRecord> {
+    records.iter().rev().find(|record| matches!(record, SigningRecord::Report { .. })).cloned()
 }

@@ -247,22 +247,15 @@ impl PendingMember {
                         continue;
                     }
                 };
-                match answer.map(|ending| self.epochs.record_ending(&ending, EpochProgress::default())) {
-                    Some(Ok(())) => has_advanced = true,
-                    // This peer is faulty. Another peer will return the valid ending.
-                    Some(Err(error @ ReplicaError::Ending { .. })) => {
-                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "a peer sent an invalid proof that an epoch has ended; ignoring it");
-                    }
-                    Some(Err(error)) => return Err(error),
-                    // The peer has no proof that this epoch has ended.
-                    None => {}
+                if let Some(ending) = answer {
+                    has_advanced |= record_ending_if_valid(&mut self.epochs, &ending, address)?;
                 }
                 if let Some(member) = Membership::from_newest_epoch(&self.epochs, &self.genesis, &self.key) {
                     return Ok(member);
                 }
             }
-            // After one epoch's ending, ask for the next one at once.
             if !has_advanced {
+                // No peer has proved that the epoch has ended, so wait before polling again.
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -298,4 +291,21 @@ fn read_peers_from_root(
     let others: Vec<_> = all.iter().filter(|(key, _)| key != me).cloned().collect();
     let lists_me = others.len() < all.len();
     Ok(lists_me.then_some(others))
+}
+
+/// Stores a peer's proof that the newest epoch has ended, and returns whether it was valid. An invalid proof is
+/// only logged, because another peer will return the valid one.
+fn record_ending_if_valid(
+    epochs: &mut EpochHistory,
+    ending: &[u8],
+    peer: &str,
+) -> Result<bool, ReplicaError> {
+    match epochs.record_ending(ending, EpochProgress::default()) {
+        Ok(()) => Ok(true),
+        Err(error @ ReplicaError::Ending { .. }) => {
+            tracing::warn!(target: LOG_TARGET, %error, peer, "a peer sent an invalid proof that an epoch has ended; ignoring it");
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
 }

@@ -20,6 +20,29 @@ pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis
     if now.since(entry.time_ms) > max_age {
         return None;
     }
+    let (title, command) = title_and_command(entry)?;
+
+    let policy = entry.policies.first().map_or_else(String::new, |policy| format!(" Policy: {policy}."));
+    let why = entry.why.as_ref().map_or_else(String::new, |why| format!(" Why: {why}."));
+    // Only the text of a plan's entry is not preceded by its author.
+    let who = if entry.kind == HistoryKind::Plan { String::new() } else { format!("{} ", entry.who) };
+    // The policy may have been removed since, and the event is then about its target.
+    let subject = match entry.policies.first().filter(|name| genesis.policy(name).is_some()) {
+        Some(policy) => Subject::Policy(policy.clone()),
+        None => Subject::Target(entry.targets.first().cloned().unwrap_or_default()),
+    };
+    Some(Event {
+        subject: labels(&subject, Some(genesis)),
+        is_routine: entry.kind == HistoryKind::ShadowPlan || entry.outcome.as_deref() == Some("applied"),
+        time: entry.time_ms,
+        title,
+        text: format!("{who}{}.{policy}{why}", entry.what),
+        command,
+    })
+}
+
+/// Returns the title of an entry's message and the command that it suggests, or `None` if it gets no message.
+fn title_and_command(entry: &HistoryEntry) -> Option<(&'static str, String)> {
     let history = || format!("quorate history --target {}", entry.targets.join(" "));
     let (title, command) = match (entry.kind, entry.outcome.as_deref().unwrap_or_default()) {
         (HistoryKind::ShadowPlan, _) => ("Shadow mode", format!("quorate why {}", entry.policies.first()?)),
@@ -40,24 +63,7 @@ pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis
         }
         _ => return None,
     };
-
-    let policy = entry.policies.first().map_or_else(String::new, |policy| format!(" Policy: {policy}."));
-    let why = entry.why.as_ref().map_or_else(String::new, |why| format!(" Why: {why}."));
-    // Only the text of a plan's entry is not preceded by its author.
-    let who = if entry.kind == HistoryKind::Plan { String::new() } else { format!("{} ", entry.who) };
-    // The policy may have been removed since, and the event is then about its target.
-    let subject = match entry.policies.first().filter(|name| genesis.policy(name).is_some()) {
-        Some(policy) => Subject::Policy(policy.clone()),
-        None => Subject::Target(entry.targets.first().cloned().unwrap_or_default()),
-    };
-    Some(Event {
-        subject: labels(&subject, Some(genesis)),
-        is_routine: entry.kind == HistoryKind::ShadowPlan || entry.outcome.as_deref() == Some("applied"),
-        time: entry.time_ms,
-        title,
-        text: format!("{who}{}.{policy}{why}", entry.what),
-        command,
-    })
+    Some((title, command))
 }
 
 /// Returns the event for a plan that an engine has refused. `error` is `None` if its text must not be sent.

@@ -52,28 +52,8 @@ impl RecentHistory {
             contents.complete_since = state.now().unwrap_or_default();
         }
         contents.height = height;
-        contents.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
-        contents.entries.extend(entries.iter().cloned().map(Box::new));
-        while contents.bytes > MAX_BYTES
-            && let Some(oldest) = contents.entries.pop_front()
-        {
-            contents.bytes -= estimate_bytes(&oldest);
-            contents.complete_since = contents.complete_since.max(oldest.time_ms);
-        }
-
-        // `contents.changes` has one signed request for each policy change that still waits for signatures.
-        // Only an operator's request can add one, so finished changes are dropped at the same time.
-        let pending =
-            || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
-        for change in &folded.changes {
-            let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
-            contents.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
-            if let Some(signature) = pending().find(|signature| signature.request == request.digest()) {
-                contents
-                    .changes
-                    .insert(signature.policies, Arc::new(PendingChange::from_envelope(request.envelope())));
-            }
-        }
+        contents.append(entries);
+        contents.update_pending_changes(&folded.changes, state);
     }
 
     /// Returns the newest `limit` entries that match, newest first, and the time since which none is missing.
@@ -98,4 +78,33 @@ pub(crate) fn estimate_bytes(entry: &HistoryEntry) -> usize {
     let names = entry.targets.iter().chain(&entry.policies).map(|name| name.len() + size_of::<String>());
     let texts = [&entry.who, &entry.what].into_iter().chain(&entry.why).chain(&entry.diff).map(String::len);
     size_of::<HistoryEntry>() + names.chain(texts).sum::<usize>()
+}
+
+impl Contents {
+    /// Appends entries, and evicts the oldest ones beyond the size limit.
+    fn append(&mut self, entries: &[HistoryEntry]) {
+        self.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
+        self.entries.extend(entries.iter().cloned().map(Box::new));
+        while self.bytes > MAX_BYTES
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes -= estimate_bytes(&oldest);
+            self.complete_since = self.complete_since.max(oldest.time_ms);
+        }
+    }
+
+    /// Keeps one signed request for each policy change that still waits for signatures. Only an operator's
+    /// request can add one, so finished changes are dropped at the same time.
+    fn update_pending_changes(&mut self, changes: &[FoldChange], state: &ReplicatedState) {
+        let pending =
+            || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
+        for change in changes {
+            let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
+            self.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
+            if let Some(signature) = pending().find(|signature| signature.request == request.digest()) {
+                self.changes
+                    .insert(signature.policies, Arc::new(PendingChange::from_envelope(request.envelope())));
+            }
+        }
+    }
 }

@@ -167,10 +167,15 @@ fn look_up(
         return Ok(KeyHolder::Relay { name: relay.name.clone(), sources: relay.sources.clone() });
     }
 
-    // A replica that is behind may not have applied the block that adds the key.
-    let means_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
-    let is_behind = status.borrow().not_ready.iter().any(|why| means_behind(why.reason));
-    Err(if is_behind { KeyDenial::NotYetKnown } else { KeyDenial::Unknown })
+    Err(if is_behind(&status.borrow()) { KeyDenial::NotYetKnown } else { KeyDenial::Unknown })
+}
+
+/// Returns whether the replica may not yet have applied the newest blocks, such as one that adds a key.
+fn is_behind(status: &StatusSnapshot) -> bool {
+    status
+        .not_ready
+        .iter()
+        .any(|why| matches!(why.reason, NotReadyReason::Starting | NotReadyReason::CatchingUp))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ use quorate_knowledge::{
 use quorate_monitor::{Catalog, IngestTally};
 use quorate_plan::PlanningReport;
 use quorate_runtime::clock::STEP_HOLD;
-use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
+use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, View, WindowIndex};
 
 /// The number of committed blocks by which the store may lag before the replica reports not ready.
 const STORE_LAG_HEIGHTS: u64 = 1_000;
@@ -292,20 +292,9 @@ impl ReplicaStatusBuilder {
             );
             reason(NotReadyReason::NoQuorum, detail);
         }
-        // `forgotten` is a view in which this replica has signed, but of which its journal has no record. It
-        // stops all signing, so closing an epoch sets it too, to a reserved value.
-        if consensus.forgotten == Some(CLOSED_EPOCH_VIEW) {
-            let detail =
-                "this replica has closed its epoch after the quorum was lost, and is waiting for the \
-                 next root"
-                    .to_owned();
-            reason(NotReadyReason::EpochClosed, detail);
-        } else if let Some(view) = consensus.forgotten {
-            let detail = format!(
-                "this replica signed in view {view}, but its journal has no record of that: the \
-                 journal was lost or is an older copy; nothing is signed until the key is replaced"
-            );
-            reason(NotReadyReason::JournalRefused, detail);
+        if let Some(view) = consensus.forgotten {
+            let (kind, detail) = signing_stopped_reason(view);
+            reason(kind, detail);
         }
         if !consensus.key_in_use.is_empty() {
             let reporting_peers: Vec<_> = consensus.key_in_use.iter().map(ToString::to_string).collect();
@@ -327,16 +316,7 @@ impl ReplicaStatusBuilder {
             );
             reason(NotReadyReason::Diverged, detail);
         }
-        if let Some(transfer) = &self.snapshot.transfer {
-            let from = transfer.from.as_deref().unwrap_or("no peer yet");
-            let detail = format!(
-                "downloading the certified state at height {} from peers: {} of {} chunks, requested \
-                 from {from}",
-                transfer.height, transfer.here, transfer.chunks
-            );
-            reason(NotReadyReason::CatchingUp, detail);
-        } else if let Some(target) = consensus.fetching {
-            let detail = format!("fetching blocks up to height {target}, now at {}", consensus.height);
+        if let Some(detail) = self.describe_catching_up(consensus) {
             reason(NotReadyReason::CatchingUp, detail);
         }
         if let Some((kind, detail)) = store_not_ready_reason(&self.snapshot.store) {
@@ -346,6 +326,20 @@ impl ReplicaStatusBuilder {
             reason(NotReadyReason::ClockOff, detail);
         }
         reasons
+    }
+
+    /// Describes the download of the certified state or of missing blocks, if one is in progress.
+    fn describe_catching_up(&self, consensus: &ConsensusStatus) -> Option<String> {
+        if let Some(transfer) = &self.snapshot.transfer {
+            let from = transfer.from.as_deref().unwrap_or("no peer yet");
+            return Some(format!(
+                "downloading the certified state at height {} from peers: {} of {} chunks, requested \
+                 from {from}",
+                transfer.height, transfer.here, transfer.chunks
+            ));
+        }
+        let target = consensus.fetching?;
+        Some(format!("fetching blocks up to height {target}, now at {}", consensus.height))
     }
 
     /// Describes what is wrong with the clock, if anything. `off_ms` is its offset from the other replicas'
@@ -368,26 +362,7 @@ impl ReplicaStatusBuilder {
     /// Updates the status with a block's changes. A block that only advances time is reflected at the next
     /// poll.
     pub(crate) fn apply_block(&mut self, folded: &FoldedBlock, state: &ReplicatedState) {
-        for change in &folded.changes {
-            if let FoldChange::Found { finding, .. } = change {
-                let genesis = state.genesis();
-                let index = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
-                // A finding that only shrinks an idle pool is normal, and is not shown.
-                let is_routine = index.is_some_and(|index| only_shrinks(&genesis.policies[index]));
-                if !is_routine {
-                    self.add_finding(finding);
-                }
-            } else if let FoldChange::WindowClosed(closed) = change {
-                self.record_closed_window(closed);
-                // The witness of an autoscaling goal has findings in a healthy system, so they are hidden
-                // too.
-                let witnesses = state.genesis().goal_witnesses();
-                self.snapshot
-                    .findings
-                    .retain(|finding| finding.policy.as_deref().is_none_or(|name| !witnesses.contains(name)));
-                self.visibility.record_window(closed, state.genesis());
-            }
-        }
+        self.update_findings(&folded.changes, state);
 
         if folded.changes.iter().any(FoldChange::may_affect_conduct) {
             self.update_conduct(state);
@@ -407,6 +382,30 @@ impl ReplicaStatusBuilder {
             self.update_operations(state);
         }
         self.rows.apply_changes(&mut self.snapshot.targets, &folded.changes, state);
+    }
+
+    /// Records a block's findings and closed windows. Findings that also occur in a healthy system are hidden.
+    fn update_findings(&mut self, changes: &[FoldChange], state: &ReplicatedState) {
+        let genesis = state.genesis();
+        for change in changes {
+            if let FoldChange::Found { finding, .. } = change {
+                let policy = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
+                let only_shrinks_idle_pool =
+                    policy.is_some_and(|index| only_shrinks(&genesis.policies[index]));
+                if !only_shrinks_idle_pool {
+                    self.add_finding(finding);
+                }
+            } else if let FoldChange::WindowClosed(closed) = change {
+                self.record_closed_window(closed);
+                // The witnesses of autoscaling goals have findings in a healthy system.
+                let witnesses = genesis.goal_witnesses();
+                let is_from_witness = |finding: &FindingStatus| {
+                    finding.policy.as_deref().is_some_and(|name| witnesses.contains(name))
+                };
+                self.snapshot.findings.retain(|finding| !is_from_witness(finding));
+                self.visibility.record_window(closed, genesis);
+            }
+        }
     }
 
     /// Updates the policy status and the operators' request counters.
@@ -532,6 +531,21 @@ fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String
             is_far.then_some((NotReadyReason::StoreBehind, behind))
         }
     }
+}
+
+/// Explains why consensus has stopped signing. `forgotten` is a view in which this replica has signed but of
+/// which its journal has no record, or a reserved value if the replica has closed its epoch.
+fn signing_stopped_reason(forgotten: View) -> (NotReadyReason, String) {
+    if forgotten == CLOSED_EPOCH_VIEW {
+        let detail =
+            "this replica has closed its epoch after the quorum was lost, and is waiting for the next root";
+        return (NotReadyReason::EpochClosed, detail.to_owned());
+    }
+    let detail = format!(
+        "this replica signed in view {forgotten}, but its journal has no record of that: the \
+         journal was lost or is an older copy; nothing is signed until the key is replaced"
+    );
+    (NotReadyReason::JournalRefused, detail)
 }
 
 #[cfg(test)]

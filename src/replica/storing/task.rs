@@ -121,6 +121,17 @@ struct ConnectionFailure {
     message: String,
 }
 
+/// The result of an attempt to connect to the database.
+enum ConnectOutcome {
+    Connected(StoreWriter),
+    /// The attempt failed, and is retried after a backoff.
+    Failed(ConnectionFailure),
+    /// The replica was stopped during the attempt.
+    Stopped,
+    /// The database's lock has passed to another process of this replica.
+    TakenOver(ConnectError),
+}
+
 /// The reason why a database connection is no longer used.
 enum DisconnectReason {
     Stopped,
@@ -177,31 +188,9 @@ impl StoreTask {
                 attempt = self.breaker.wait_and_start() => Some(attempt),
                 () = wait_for_stop(&mut stop) => return Ok(()),
             };
-            // `check_drill` fails while a drill simulates a database outage.
-            let connected = match (self.check_drill(), first.take()) {
-                (Err(simulated), _) => Err(simulated),
-                (Ok(()), Some(writer)) => Ok(writer),
-                (Ok(()), None) => {
-                    let connected = tokio::select! {
-                        connected = self.connect() => connected,
-                        () = wait_for_stop(&mut stop) => return Ok(()),
-                    };
-                    match connected {
-                        Ok(writer) => Ok(writer),
-                        // The database's lock has passed to another process of this replica. Exit, so that
-                        // only that process votes.
-                        Err(error) if is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
-                        Err(error) => Err(ConnectionFailure::from_error(error.failure_kind(), &error)),
-                    }
-                }
-            };
-            let failure = match connected {
-                Ok(mut writer) => {
-                    // The first connection can prove that the journal is an outdated copy, which is fatal.
-                    if !self.is_journal_checked {
-                        self.config.check_journal(&writer)?;
-                        self.is_journal_checked = true;
-                    }
+            let failure = match self.open_connection(first.take(), &mut stop).await {
+                ConnectOutcome::Connected(mut writer) => {
+                    self.check_journal_once(&writer)?;
                     match self.run_write_loop(&mut writer, &mut attempt).await {
                         Ok(()) | Err(DisconnectReason::Stopped) => {
                             writer.close().await;
@@ -210,11 +199,47 @@ impl StoreTask {
                         Err(DisconnectReason::Failed(failure)) => failure,
                     }
                 }
-                Err(failure) => failure,
+                ConnectOutcome::Failed(failure) => failure,
+                ConnectOutcome::Stopped => return Ok(()),
+                // Exit, so that only the process that holds the lock votes.
+                ConnectOutcome::TakenOver(error) => return Err(StoreStartError::Refused(error)),
             };
             self.schedule_reconnect(attempt, &failure);
             self.report_failure(failure);
         }
+    }
+
+    /// Returns the connection that is `already_open`, or else opens one. It fails, and drops that connection,
+    /// while a drill simulates a database outage.
+    async fn open_connection(
+        &mut self,
+        already_open: Option<StoreWriter>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> ConnectOutcome {
+        if let Err(simulated) = self.check_drill() {
+            return ConnectOutcome::Failed(simulated);
+        }
+        if let Some(writer) = already_open {
+            return ConnectOutcome::Connected(writer);
+        }
+        let connected = tokio::select! {
+            connected = self.connect() => connected,
+            () = wait_for_stop(stop) => return ConnectOutcome::Stopped,
+        };
+        match connected {
+            Ok(writer) => ConnectOutcome::Connected(writer),
+            Err(error) if is_taken_over(&error) => ConnectOutcome::TakenOver(error),
+            Err(error) => ConnectOutcome::Failed(ConnectionFailure::from_error(error.failure_kind(), &error)),
+        }
+    }
+
+    /// Compares the journal with the database on the first connection. Fails if the journal is an outdated copy.
+    fn check_journal_once(&mut self, writer: &StoreWriter) -> Result<(), StoreStartError> {
+        if !self.is_journal_checked {
+            self.config.check_journal(writer)?;
+            self.is_journal_checked = true;
+        }
+        Ok(())
     }
 
     /// Records a failure in the circuit breaker, which sets the backoff before the next connection. `attempt`
@@ -284,12 +309,7 @@ impl StoreTask {
         attempt: &mut Option<InFlightAttempt>,
     ) -> Result<(), DisconnectReason> {
         let mut stop = self.stop.clone();
-        writer.set_budget(self.budget);
-        self.publish_progress(writer);
-        // The stored height may have changed while there was no connection, for example by a restore.
-        self.notify_journal(writer.applied_height().height).await;
-        let leftovers = writer.drop_detached_partitions().await;
-        self.record_sweep(leftovers)?;
+        self.start_using(writer).await?;
         let mut needs_ping = true;
         while !*stop.borrow() {
             self.check_drill()?;
@@ -328,6 +348,18 @@ impl StoreTask {
                 () = wait_for_stop(&mut stop) => return Ok(()),
             }
         }
+        Ok(())
+    }
+
+    /// Prepares a new connection: sets its storage budget, publishes its progress, and drops the partitions that
+    /// an earlier sweep left detached.
+    async fn start_using(&mut self, writer: &mut StoreWriter) -> Result<(), DisconnectReason> {
+        writer.set_budget(self.budget);
+        self.publish_progress(writer);
+        // The stored height may have changed while there was no connection, for example by a restore.
+        self.notify_journal(writer.applied_height().height).await;
+        let leftovers = writer.drop_detached_partitions().await;
+        self.record_sweep(leftovers)?;
         Ok(())
     }
 

@@ -11,9 +11,9 @@ use quorate_api::status::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
 };
 use quorate_cycle::health;
-use quorate_documents::policy::{ActionKind, Approvals, OwnersApproval, Policy};
+use quorate_documents::policy::{ActionKind, Approvals, OwnersApproval};
 use quorate_knowledge::{
-    fold::{PlanApprovals, ReplicatedState, TargetControls},
+    fold::{PlanApprovals, ReplicatedState},
     log::change::FoldChange,
     windows::snapshot::TrackRecord,
 };
@@ -62,19 +62,23 @@ impl TargetRowTracker {
             self.target_indexes.push(index);
         }
 
-        // A row shows a track record for each policy whose plans are evaluated, even before its first plan.
-        let has_track_record = |policy: &&Policy| {
-            let scales = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
-            policy.is_evaluated_under(genesis.rules) || (scales && genesis.rules.learns_scaling())
-        };
-        for policy in genesis.policies.iter().filter(has_track_record) {
-            if let Some(row) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
+        self.add_empty_track_records(rows, state);
+        self.refresh_rows(0..rows.len(), rows, state);
+    }
+
+    /// Gives each row a track record for every policy whose plans are evaluated, even before its first plan.
+    fn add_empty_track_records(&self, rows: &mut [TargetStatus], state: &ReplicatedState) {
+        let genesis = state.genesis();
+        for policy in &genesis.policies {
+            let Some(action) = &policy.action else { continue };
+            let learns_scaling = action.change == ActionKind::Scale && genesis.rules.learns_scaling();
+            let has_track_record = policy.is_evaluated_under(genesis.rules) || learns_scaling;
+            if has_track_record && let Some(row) = self.row_of(&action.target, state) {
                 rows[row]
                     .records
                     .push(RecordStatus::from_track_record(&policy.name, &TrackRecord::default()));
             }
         }
-        self.refresh_rows(0..rows.len(), rows, state);
     }
 
     /// Updates the rows that a block's changes can affect.
@@ -127,20 +131,13 @@ impl TargetRowTracker {
         for (row_index, row) in (start..).zip(&mut rows[start..end]) {
             let index = self.target_indexes[row_index];
             let last_request = external.agents.last_request_time(&row.target);
-            let has_receipts =
-                |controls: &TargetControls| row.agents.iter().any(|key| controls.receipt_counter(*key) > 0);
-            // This is the time from which an agent that was never seen counts as silent, or `None` if the
-            // target needs no agent. Under rules without state reports, only past receipts show that a
-            // target has one.
+            // An agent that was never seen counts as silent from this time. It is `None` if none is expected.
             let expected_since = if state.genesis().rules.observes_targets() {
-                let is_expected = last_request.is_none() && health::needs_agent(state, index);
+                let lacks_agent = last_request.is_none() && health::needs_agent(state, index);
                 // A new target's agent needs time to start, so count from when it was first missed.
-                is_expected.then(|| *self.first_missed.entry(row.target.clone()).or_insert(now))
+                lacks_agent.then(|| *self.first_missed.entry(row.target.clone()).or_insert(now))
             } else {
-                // An operator who removes an agent permanently also stops its target, so stopped targets need
-                // no agent.
-                let controls = state.operator_state().target(index).filter(|controls| !controls.is_stopped());
-                controls.is_some_and(has_receipts).then_some(external.started_at)
+                receipts_imply_agent(row, index, state).then_some(external.started_at)
             };
             let silent = external.agents.silent_since(&row.target, expected_since, now);
             if row.agent_silent_since_ms != silent || row.agent_asked_ms != last_request {
@@ -192,13 +189,11 @@ fn fill_row(row: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     row.awaits = controls.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
     row.agents = controls.bound_agent_keys().map(PublicKey::id).collect();
 
-    // A missing receipt is shown only for a plan that agents may apply, and only after a timeout.
+    let now = state.now().unwrap_or_default();
+    // A missing receipt is shown only for a plan that agents may apply.
     let is_receipt_due =
         controls.is_plan_released() && row.awaits.is_none() && state.apply_obstacle(index).is_none();
-    let unreported = if is_receipt_due { state.plan_without_receipt(index) } else { None };
-    let issued = unreported.map(|plan| plan.document().issued_at);
-    let now = state.now().unwrap_or_default();
-    row.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
+    row.unapplied_since_ms = if is_receipt_due { overdue_plan_issued_at(index, state, now) } else { None };
 
     if let Some(view) = state.target_view(index) {
         let restraints = view.restraints;
@@ -225,6 +220,12 @@ fn fill_row(row: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     }
 }
 
+/// Returns when the plan of the target at `index` was issued, if it has lacked a receipt for [`RECEIPT_TIMEOUT`].
+fn overdue_plan_issued_at(index: usize, state: &ReplicatedState, now: UnixMillis) -> Option<UnixMillis> {
+    let issued_at = state.plan_without_receipt(index)?.document().issued_at;
+    (now.since(issued_at) > RECEIPT_TIMEOUT).then_some(issued_at)
+}
+
 /// Returns the approvals that a plan still needs, or `None` if it is no longer awaiting any.
 fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
     let until = consent.pending_deadline(state.now()?)?;
@@ -238,4 +239,11 @@ fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option
             .map(|operator| ApprovalStatus { operator: operator.name.clone(), owner: operator.owner.clone() })
             .collect(),
     })
+}
+
+/// Returns whether the target at `index` should have an agent, under rules without state reports. Only past
+/// receipts show that. A stopped target needs none, because an operator who removes an agent also stops it.
+fn receipts_imply_agent(row: &TargetStatus, index: usize, state: &ReplicatedState) -> bool {
+    let Some(controls) = state.operator_state().target(index) else { return false };
+    !controls.is_stopped() && row.agents.iter().any(|key| controls.receipt_counter(*key) > 0)
 }
