@@ -185,11 +185,7 @@ impl RelayEndpoint {
         // The memory permit is held while the body is in memory, even after the request has timed out.
         let (body, permit) = match read_result {
             Ok((body, permit)) => (body, permit.map(Arc::new)),
-            Err(BodyReadError::BudgetExhausted) => return RelayResponse::Overloaded(form),
-            Err(error @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
-                let (status, why) = read_error_response(&error);
-                return refused(status, why);
-            }
+            Err(error) => return response_to_read_error(form, &error),
         };
         let content_encoding = encoding.map(str::to_owned);
         let encoded = EncodedBody { body: body.clone(), form, content_encoding, reservation: permit.clone() };
@@ -231,22 +227,30 @@ impl RelayEndpoint {
         // Free the decoded form before waiting for the disk. Only the original bytes are queued.
         drop(batch);
         let committed = self.writer.commit(request, permit).await;
-        // The relay must not confirm to replicas that it delivered all of this client's data.
-        if committed.is_err() {
-            self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(Some(&sender), wall_clock()));
+        if let Err(error) = committed {
+            return self.respond_to_failed_commit(form, &sender, &error);
         }
-        match committed {
+        match lineage_outcome {
             // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
-            Ok(()) => match lineage_outcome {
-                Some(outcome) => {
-                    RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&sender))
-                }
-                None => RelayResponse::Taken(form, ingested),
-            },
-            Err(QueueWriterError::Overloaded) => RelayResponse::Overloaded(form),
-            Err(
-                error @ (QueueWriterError::Disk(_) | QueueWriterError::Stalled | QueueWriterError::Ended),
-            ) => RelayResponse::Unwritable(form, error.to_string()),
+            Some(outcome) => RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&sender)),
+            None => RelayResponse::Taken(form, ingested),
+        }
+    }
+
+    /// Returns the response to a request that could not be queued. Also records the loss, because the relay
+    /// must not confirm to replicas that it delivered all of this client's data.
+    fn respond_to_failed_commit(
+        &self,
+        form: BodyFormat,
+        sender: &QueueClient,
+        error: &QueueWriterError,
+    ) -> RelayResponse {
+        self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(Some(sender), wall_clock()));
+        match error {
+            QueueWriterError::Overloaded => RelayResponse::Overloaded(form),
+            QueueWriterError::Disk(_) | QueueWriterError::Stalled | QueueWriterError::Ended => {
+                RelayResponse::Unwritable(form, error.to_string())
+            }
         }
     }
 
@@ -327,6 +331,17 @@ async fn discard_logs_or_traces(
 ) -> Response {
     endpoint.counters.dropped.fetch_add(1, Relaxed);
     drain_and_acknowledge(&headers, body).await
+}
+
+/// Returns the response to a request whose body could not be read.
+fn response_to_read_error(form: BodyFormat, error: &BodyReadError) -> RelayResponse {
+    match error {
+        BodyReadError::BudgetExhausted => RelayResponse::Overloaded(form),
+        BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow => {
+            let (status, why) = read_error_response(error);
+            RelayResponse::Refused(Some(form), status, why)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -35,16 +35,7 @@ impl UnreportedLosses {
     /// Records the events that a replica rejected for their timestamps. The relay has already reported all
     /// other rejections itself. `response` is the replica's JSON response to the request numbered `sequence`.
     pub(crate) fn record_rejected_events(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
-        let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
-        let has_rejected_timestamps =
-            ["late", "future"].iter().any(|reason| response["rejected"].get(reason).is_some());
-        if !has_rejected_timestamps {
-            return;
-        }
-        // In the response, `why` explains the rejection and `lost` describes the lost data.
-        let texts: Vec<&str> =
-            ["why", "lost"].into_iter().filter_map(|field| response[field].as_str()).collect();
-        let message: String = texts.join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
+        let Some(message) = describe_rejected_timestamps(response) else { return };
         self.update(client, |notice| {
             // Several replicas usually reject the same request, which is reported only once.
             let is_new = notice.reported.insert(sequence);
@@ -93,4 +84,17 @@ impl UnreportedLosses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueClient, ClientLosses>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the explanation in a replica's JSON response, if it rejected events as too late or too early.
+fn describe_rejected_timestamps(response: &[u8]) -> Option<String> {
+    let response = serde_json::from_slice::<serde_json::Value>(response).ok()?;
+    let has_rejected_timestamps =
+        ["late", "future"].iter().any(|reason| response["rejected"].get(reason).is_some());
+    if !has_rejected_timestamps {
+        return None;
+    }
+    // In the response, `why` explains the rejection and `lost` describes the lost data.
+    let texts: Vec<&str> = ["why", "lost"].into_iter().filter_map(|field| response[field].as_str()).collect();
+    Some(texts.join("; ").chars().take(MAX_MESSAGE_CHARS).collect())
 }

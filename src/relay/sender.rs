@@ -484,8 +484,7 @@ impl ReplicaSender {
     }
 }
 
-/// Posts one body to a replica, and classifies the response as final, as backpressure, or as a failure to
-/// retry.
+/// Posts one body to a replica. A request that gets no response is retried.
 async fn send_body(
     client: &HttpClient,
     address: &str,
@@ -494,29 +493,36 @@ async fn send_body(
 ) -> SendResult {
     let body = Bytes::copy_from_slice(&request.body);
     let address = url_for_protocol(address, request.protocol);
-    let HttpResponse { status, body, retry_after } =
-        match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
-            Ok(response) => response,
-            Err(error) => return SendResult::Retry { why: error_chain(&error), asked: None },
-        };
+    match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
+        Ok(response) => classify_response(response, request.protocol),
+        Err(error) => SendResult::Retry { why: error_chain(&error), asked: None },
+    }
+}
+
+/// Classifies a replica's response as final, as backpressure, or as a failure to retry.
+fn classify_response(response: HttpResponse, protocol: IngestProtocol) -> SendResult {
+    let HttpResponse { status, body, retry_after } = response;
     if status.is_success() {
         return SendResult::Settled(DeliveryOutcome::Sent, status, body.into());
     }
-    let is_lineage = request.protocol == IngestProtocol::Lineage;
-    // The relay has decoded this body, so the 400 is about a single invalid event. Counting the body as lost
-    // would mark the replica's whole lineage as incomplete.
+    let is_lineage = protocol == IngestProtocol::Lineage;
     if is_lineage && status == StatusCode::BAD_REQUEST {
+        // The relay has decoded this body, so the 400 is about a single invalid event. Counting the body as
+        // lost would mark the replica's whole lineage as incomplete.
         return SendResult::Settled(DeliveryOutcome::Sent, status, Vec::new());
     }
     let why = format!("it answered {status}");
-    match retry_after {
-        Some(asked) if is_backpressure(status) => SendResult::Throttled { why, asked },
+    if let Some(asked) = retry_after
+        && is_backpressure(status)
+    {
+        SendResult::Throttled { why, asked }
+    } else if is_lineage && status == StatusCode::TOO_MANY_REQUESTS {
         // Responses on the lineage path never include `Retry-After`.
-        _ if is_lineage && status == StatusCode::TOO_MANY_REQUESTS => {
-            SendResult::Throttled { why, asked: Duration::ZERO }
-        }
-        _ if is_retryable(status) => SendResult::Retry { why, asked: retry_after },
-        _ => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
+        SendResult::Throttled { why, asked: Duration::ZERO }
+    } else if is_retryable(status) {
+        SendResult::Retry { why, asked: retry_after }
+    } else {
+        SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new())
     }
 }
 

@@ -175,19 +175,25 @@ impl<D: Disk> RelayQueue<D> {
         if failures < MAX_READ_ATTEMPTS {
             return Err(error);
         }
-        // Read the record in sector-aligned pieces, so that only the sectors that the disk lost are given up.
+        let is_disk_readable = self.salvage_record(segment, offset, bytes, segment_end);
+        if is_disk_readable { Ok(()) } else { Err(error) }
+    }
+
+    /// Reads a record into the cache in sector-aligned pieces, and zero-fills only those that the disk has
+    /// lost. Returns `false`, and gives up nothing, if the disk as a whole is unavailable.
+    fn salvage_record(&mut self, segment: u64, offset: u64, bytes: u64, segment_end: u64) -> bool {
         let start = offset / PIECE_BYTES * PIECE_BYTES;
         let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(segment_end);
-        let pieces = read_pieces(&self.disk, &file, start, length(stop - start));
-        // If nothing at all is readable, the disk is unavailable and the data may be intact.
+        let length = usize::try_from(stop - start).expect("a segment fits into memory");
+        let pieces = read_pieces(&self.disk, &file_name(segment), start, length);
         if !pieces.is_any_read && !self.can_read_any_header() {
-            return Err(error);
+            return false;
         }
         if let Some(damage) = pieces.damage.last() {
             self.unreadable = Some(damage.clone());
         }
         self.chunk = ReadAheadCache { segment, offset: start, bytes: pieces.bytes };
-        Ok(())
+        true
     }
 
     /// Returns whether the header of any segment file is readable. If none is, the whole disk is assumed to

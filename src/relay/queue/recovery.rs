@@ -115,20 +115,7 @@ pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState
     // Read all headers first, because a file with a damaged header needs the salt of another file.
     let mut headers = Vec::new();
     for number in numbers {
-        let file = file_name(number);
-        let header_bytes = disk.len(&file)?.min(SEGMENT_HEADER_BYTES as u64);
-        let bytes = usize::try_from(header_bytes).expect("a header is short");
-        let pieces = read_pieces(disk, &file, 0, bytes);
-        contents.reads.record_read(pieces.is_any_read, pieces.error);
-        let header = match QueueSegmentHeader::decode(&pieces.bytes) {
-            Ok(header) => Some(header),
-            Err(HeaderError::Malformed) => None,
-            Err(HeaderError::Version(version)) => return Err(QueueOpenError::Version { file, version }),
-        };
-        if let Some(header) = header {
-            contents.salt = Some(header.salt);
-        }
-        headers.push((number, header));
+        headers.push((number, contents.read_header(disk, number)?));
     }
 
     let newest_number = headers.last().map(|(number, _)| *number);
@@ -151,6 +138,27 @@ pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState
 }
 
 impl RecoveredQueueState {
+    /// Reads the header of a segment file and stores its salt. Returns `None` if the header is damaged.
+    fn read_header<D: Disk>(
+        &mut self,
+        disk: &D,
+        number: u64,
+    ) -> Result<Option<QueueSegmentHeader>, QueueOpenError> {
+        let file = file_name(number);
+        let header_bytes = disk.len(&file)?.min(SEGMENT_HEADER_BYTES as u64);
+        let bytes = usize::try_from(header_bytes).expect("a header is short");
+        let pieces = read_pieces(disk, &file, 0, bytes);
+        self.reads.record_read(pieces.is_any_read, pieces.error);
+        match QueueSegmentHeader::decode(&pieces.bytes) {
+            Ok(header) => {
+                self.salt = Some(header.salt);
+                Ok(Some(header))
+            }
+            Err(HeaderError::Malformed) => Ok(None),
+            Err(HeaderError::Version(version)) => Err(QueueOpenError::Version { file, version }),
+        }
+    }
+
     /// Adds one segment file to the recovered state. `header` is `None` if the file's header is unreadable.
     fn read_segment<D: Disk>(
         &mut self,
@@ -179,10 +187,7 @@ impl RecoveredQueueState {
         }
         let salt = match header {
             Some(header) => {
-                // The header names the newest body that was durable, so any missing up to there are lost.
-                self.advance_to(header.durable + 1);
-                self.durable = self.durable.max(header.durable);
-                self.next = self.next.max(header.first);
+                self.apply_header(header);
                 header.salt
             }
             None => {
@@ -200,6 +205,14 @@ impl RecoveredQueueState {
         let may_be_torn = is_newest && !is_damaged;
         self.read_records(&file, number, records, salt, may_be_torn);
         Ok(())
+    }
+
+    /// Advances the sequence numbers to those in a segment's header. It names the newest body that was durable,
+    /// so any that are missing up to there are lost.
+    fn apply_header(&mut self, header: QueueSegmentHeader) {
+        self.advance_to(header.durable + 1);
+        self.durable = self.durable.max(header.durable);
+        self.next = self.next.max(header.first);
     }
 
     /// Scans the records of segment `number`, and adds the segment to the recovered state. Invalid bytes
@@ -238,17 +251,29 @@ impl RecoveredQueueState {
                 None => break,
             }
         }
+        self.classify_tail(file, segment.end, invalid_ranges, may_be_torn);
+        self.report.bodies += segment.bodies;
+        self.segments.push(segment);
+    }
+
+    /// Records the invalid ranges (offset and length) after a file's last valid record, which ends at
+    /// `valid_end`. They count as a torn write if the file `may_be_torn`, and otherwise as damage.
+    fn classify_tail(
+        &mut self,
+        file: &str,
+        valid_end: u64,
+        invalid_ranges: Vec<(u64, u64)>,
+        may_be_torn: bool,
+    ) {
         let trailing_bytes: u64 = invalid_ranges.iter().map(|(_, bytes)| bytes).sum();
         if trailing_bytes > 0 && may_be_torn {
             self.report.torn_bytes = trailing_bytes;
-            self.torn = Some((file.to_owned(), segment.end));
+            self.torn = Some((file.to_owned(), valid_end));
         } else {
             for (offset, bytes) in invalid_ranges {
                 self.record_damage(file, offset, bytes);
             }
         }
-        self.report.bodies += segment.bodies;
-        self.segments.push(segment);
     }
 
     /// Adds a body to the segment's index, or applies a record of cursors or metadata.

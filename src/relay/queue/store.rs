@@ -341,13 +341,9 @@ impl<D: Disk> RelayQueue<D> {
         if bytes.is_empty() {
             return Ok(());
         }
-        // A rewrite copies bodies out of a segment that is about to be evicted. That eviction frees the space,
-        // so nothing is dropped here.
-        while !is_rewrite
-            && self.segments.len() > 1
-            && self.total_bytes() + bytes.len() as u64 > self.config.bytes
-        {
-            self.drop_segment(0, DropReason::QueueFull);
+        // A rewrite needs no space of its own: it copies bodies out of a segment that is about to be evicted.
+        if !is_rewrite {
+            self.drop_segments_to_fit(bytes.len() as u64);
         }
         let file = file_name(self.current_segment().number);
         self.disk.append(&file, &bytes)?;
@@ -359,7 +355,7 @@ impl<D: Disk> RelayQueue<D> {
             current.current_client.clone_from(client);
             self.durable = body.sequence;
         }
-        // Copies are not new bodies. The caller assigns them to the replicas that still need them.
+        // Only new bodies go to every replica. The caller assigns copies to the replicas that still need them.
         if !is_rewrite {
             self.committed += bodies.len() as u64;
             for replica in &mut self.replicas {
@@ -369,6 +365,13 @@ impl<D: Disk> RelayQueue<D> {
             }
         }
         Ok(())
+    }
+
+    /// Drops the oldest segments until `bytes` more fit into the queue, or only the current segment is left.
+    fn drop_segments_to_fit(&mut self, bytes: u64) {
+        while self.segments.len() > 1 && self.total_bytes() + bytes > self.config.bytes {
+            self.drop_segment(0, DropReason::QueueFull);
+        }
     }
 
     /// Creates a new segment that starts with the current delivery progress, and closes the previous one

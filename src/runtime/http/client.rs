@@ -349,8 +349,8 @@ impl HttpClient {
         Ok((uri, token))
     }
 
-    /// Sends a request over the connection pool that fits its address, and reads a body of at most
-    /// `max_body_bytes`. The body of a redirect is replaced by its destination.
+    /// Sends a request, and reads a body of at most `max_body_bytes`. The body of a redirect is replaced by its
+    /// destination.
     async fn send_and_read_response(
         &self,
         address: &str,
@@ -358,16 +358,7 @@ impl HttpClient {
         max_body_bytes: usize,
     ) -> Result<(HttpResponse, HeaderMap), HttpError> {
         let address = || address.to_owned();
-        let pinned = self.shared.identity.as_ref().and_then(|identity| identity.client_for(request.uri()));
-        let response = if let Some(client) = pinned {
-            client.request(request).await
-        } else if request.uri().scheme_str() != Some("https") {
-            self.shared.http_client().request(request).await
-        } else if self.is_direct {
-            self.shared.direct_client().request(request).await
-        } else {
-            self.shared.proxied_client().request(request).await
-        };
+        let response = self.send_over_fitting_pool(request).await;
         let response = response.map_err(|source| explain_request_error(address(), source))?;
 
         let (Parts { status, headers, .. }, body) = response.into_parts();
@@ -389,6 +380,24 @@ impl HttpClient {
                 Err(HttpError::TooLarge { address: address(), most: max_body_bytes })
             }
             Err(source) => Err(HttpError::Unreachable { address: address(), source }),
+        }
+    }
+
+    /// Sends a request over the connection pool for its server: the pinned one if this client has the server's
+    /// key, and otherwise the one for plain HTTP, direct HTTPS or proxied HTTPS.
+    async fn send_over_fitting_pool(
+        &self,
+        request: Request<Body>,
+    ) -> Result<hyper::Response<hyper::body::Incoming>, hyper_util::client::legacy::Error> {
+        let pinned = self.shared.identity.as_ref().and_then(|identity| identity.client_for(request.uri()));
+        if let Some(client) = pinned {
+            client.request(request).await
+        } else if request.uri().scheme_str() != Some("https") {
+            self.shared.http_client().request(request).await
+        } else if self.is_direct {
+            self.shared.direct_client().request(request).await
+        } else {
+            self.shared.proxied_client().request(request).await
         }
     }
 }

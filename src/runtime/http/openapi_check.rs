@@ -31,13 +31,9 @@ pub fn find_mismatch(
     body: &[u8],
 ) -> Option<String> {
     let path = target.split('?').next().unwrap_or_default();
-    let paths = document["paths"].as_object().expect("`paths` is an object");
-    let operation = paths.iter().find(|(template, _)| matches_path_template(path, template));
-    let operation = operation.map(|(_, methods)| &methods[method.to_lowercase()]);
     let mismatch =
         |why: &str| Some(format!("{method} {path} responded with {status} and content type {kind:?}: {why}"));
-    let Some(response) = operation.and_then(|operation| operation["responses"].get(status.to_string()))
-    else {
+    let Some(response) = documented_response(document, method, path, status) else {
         return mismatch("this response is not documented");
     };
     let Some(content) = response["content"].as_object() else {
@@ -47,13 +43,7 @@ pub fn find_mismatch(
             mismatch("the response has a body, but none is documented")
         };
     };
-    let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
-    // Without a content type, take the documented JSON type, or the only documented type.
-    let is_sent_type = |name: &str| match kind {
-        Some(kind) => kind == name,
-        None => name.ends_with("json") || content.len() == 1,
-    };
-    let Some((name, media_type)) = content.iter().find(|(name, _)| is_sent_type(name)) else {
+    let Some((name, media_type)) = documented_media_type(content, kind) else {
         return mismatch("this content type is not documented");
     };
     if !name.ends_with("json") {
@@ -68,6 +58,26 @@ pub fn find_mismatch(
         }
         Err(error) => mismatch(&error.to_string()),
     }
+}
+
+/// Returns the document's description of the response with this status to a request.
+fn documented_response<'a>(document: &'a Value, method: &str, path: &str, status: u16) -> Option<&'a Value> {
+    let paths = document["paths"].as_object().expect("`paths` is an object");
+    let (_, methods) = paths.iter().find(|(template, _)| matches_path_template(path, template))?;
+    methods[method.to_lowercase()]["responses"].get(status.to_string())
+}
+
+/// Returns the name and description of the media type in `content` that a `Content-Type` header names.
+/// Without that header, returns the documented JSON type, or the only documented type.
+fn documented_media_type<'a>(
+    content: &'a Map<String, Value>,
+    content_type: Option<&str>,
+) -> Option<(&'a String, &'a Value)> {
+    let Some(content_type) = content_type else {
+        return content.iter().find(|(name, _)| name.ends_with("json") || content.len() == 1);
+    };
+    let without_parameters = content_type.split(';').next().unwrap_or_default();
+    content.get_key_value(without_parameters)
 }
 
 fn matches_path_template(path: &str, template: &str) -> bool {
@@ -163,17 +173,15 @@ impl<'a> SchemaValidator<'a> {
             // Next to `patternProperties`, this keyword only forbids names that match no pattern. The Rust
             // types already enforce those patterns.
             "additionalProperties" if schema.contains_key("patternProperties") => true,
-            "additionalProperties" | "patternProperties" => {
-                let named = schema.get("properties").and_then(Value::as_object);
-                let others = json_object_members(value)
-                    .filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
+            "additionalProperties" => return self.validate_other_members(schema, rule, value),
+            "patternProperties" => {
                 // Patterns are not evaluated: the first pattern's schema applies to every other member.
-                let rule = if keyword == "patternProperties" {
-                    json_object_members(rule).next().map_or(rule, |(_, rule)| rule)
-                } else {
-                    rule
-                };
-                return self.validate_members(others.map(|(name, member)| (name, member, rule)));
+                let first_pattern = json_object_members(rule).next();
+                return self.validate_other_members(
+                    schema,
+                    first_pattern.map_or(rule, |(_, rule)| rule),
+                    value,
+                );
             }
             "oneOf" | "anyOf" => {
                 let schemas = list().filter_map(Value::as_object);
@@ -214,6 +222,19 @@ impl<'a> SchemaValidator<'a> {
             rule: rule.to_string(),
             value: value.to_string(),
         })
+    }
+
+    /// Validates against `rule` each member of `value` that the `properties` of `schema` do not name.
+    fn validate_other_members(
+        &self,
+        schema: &'a Map<String, Value>,
+        rule: &'a Value,
+        value: &'a Value,
+    ) -> DocumentedMembers<'a> {
+        let named = schema.get("properties").and_then(Value::as_object);
+        let others = json_object_members(value)
+            .filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
+        self.validate_members(others.map(|(name, member)| (name, member, rule)))
     }
 }
 

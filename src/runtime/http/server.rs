@@ -127,19 +127,8 @@ impl Server {
         let mut connections = JoinSet::new();
         let rejection_permits = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
         loop {
-            // Rotating keeps a busy socket from starving the others.
-            let shift = listeners.len().min(1); // Rotating an empty list by 1 would panic.
-            listeners.rotate_left(shift);
-            let accept = std::future::poll_fn(|context| {
-                for listener in &listeners {
-                    if let Poll::Ready(accepted) = listener.poll_accept(context) {
-                        return Poll::Ready(accepted);
-                    }
-                }
-                Poll::Pending
-            });
             let accepted = tokio::select! {
-                accepted = accept => accepted,
+                accepted = accept_from_any(&mut listeners) => accepted,
                 // Free the task of a finished connection.
                 Some(_) = connections.join_next() => continue,
                 _ = stop.wait_for(|stop| *stop) => break,
@@ -156,20 +145,7 @@ impl Server {
                 }
                 Err(reason) => {
                     shared.counters.record_termination(reason);
-                    // A proper rejection holds a socket while it waits for the request, so their number is
-                    // limited too.
-                    match Arc::clone(&rejection_permits).try_acquire_owned() {
-                        Ok(permit) => {
-                            drop(connections.spawn(shared.clone().reject_over_capacity(stream, permit)));
-                        }
-                        // If the response cannot be written immediately, the client sees only a closed
-                        // connection.
-                        Err(_) if shared.tls.is_none() => {
-                            drop(stream.try_write(OVER_CAPACITY_RESPONSE));
-                        }
-                        // A TLS client could not read a response without a handshake, so just close.
-                        Err(_) => {}
-                    }
+                    shared.reject(stream, &rejection_permits, &mut connections);
                 }
             }
         }
@@ -219,7 +195,7 @@ impl ConnectionContext {
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
         };
-        // On shutdown, continue as HTTP/1, whose loop below closes the connection gracefully.
+        // On shutdown, continue as HTTP/1, which closes the connection gracefully.
         let is_http2 = tokio::select! {
             biased;
             is_http2 = http2::is_requested(&transport) => is_http2,
@@ -230,6 +206,17 @@ impl ConnectionContext {
             return Box::pin(http2::serve(transport, service, self.stop)).await;
         }
 
+        self.serve_http1(transport, service, deadlines).await;
+    }
+
+    /// Serves HTTP/1 requests until the client closes the connection or misses a deadline. When the server
+    /// stops, the request in flight is completed first.
+    async fn serve_http1(
+        &mut self,
+        transport: Transport,
+        service: RequestService,
+        deadlines: Arc<ConnectionDeadlines>,
+    ) {
         let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&deadlines) });
         let mut connection = http1_connection_builder().serve_connection(io, service);
         let mut stopping = false;
@@ -262,6 +249,17 @@ impl ConnectionContext {
         close(transport, has_unread_input).await;
     }
 
+    /// Rejects a connection that exceeds a limit. A proper rejection holds a socket while it waits for the
+    /// request, so it needs one of the `permits`. Without one, the connection is closed at once.
+    fn reject(&self, stream: TcpStream, permits: &Arc<Semaphore>, connections: &mut JoinSet<()>) {
+        if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+            connections.spawn(self.clone().reject_over_capacity(stream, permit));
+        } else if self.tls.is_none() {
+            // A plain connection needs no handshake, so try to send the response before closing it.
+            drop(stream.try_write(OVER_CAPACITY_RESPONSE));
+        }
+    }
+
     /// Sends a 503 response to a client that exceeds a connection limit. If the connection were simply
     /// closed, an exporter would retry immediately and tie up its worker while doing so.
     async fn reject_over_capacity(self, stream: TcpStream, _permit: OwnedSemaphorePermit) {
@@ -270,21 +268,7 @@ impl ConnectionContext {
             let Some(mut transport) = self.accept_transport(stream).await else { return };
             let Ok(is_http2) = timeout(LINGER_TIMEOUT, http2::is_requested(&transport)).await else { return };
             if is_http2 {
-                // A gRPC client needs a gRPC status, so serve it briefly with a route that refuses every
-                // call.
-                let overloaded = async || (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "30")]);
-                let service = RequestService {
-                    router: Router::new().fallback(overloaded),
-                    client: ClientName("".into()), // That route does not read the name.
-                    key: None,
-                    deadlines: ConnectionDeadlines::new(Arc::clone(&self.bounds)),
-                    bounds: Arc::clone(&self.bounds),
-                    counters: Arc::clone(&self.counters),
-                };
-                let _ =
-                    timeout(LINGER_TIMEOUT, Box::pin(http2::serve(transport, service, self.stop.clone())))
-                        .await;
-                return;
+                return self.reject_grpc_calls(transport).await;
             }
             // Clients do not accept a response before they have started to send a request.
             let first_read = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
@@ -298,6 +282,20 @@ impl ConnectionContext {
             () = answer => {}
             _ = stop.wait_for(|stop| *stop) => {}
         }
+    }
+
+    /// Serves an HTTP/2 connection briefly and refuses every call, because a gRPC client needs a gRPC status.
+    async fn reject_grpc_calls(&self, transport: Transport) {
+        let overloaded = async || (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "30")]);
+        let service = RequestService {
+            router: Router::new().fallback(overloaded),
+            client: ClientName("".into()), // That route does not read the name.
+            key: None,
+            deadlines: ConnectionDeadlines::new(Arc::clone(&self.bounds)),
+            bounds: Arc::clone(&self.bounds),
+            counters: Arc::clone(&self.counters),
+        };
+        let _ = timeout(LINGER_TIMEOUT, Box::pin(http2::serve(transport, service, self.stop.clone()))).await;
     }
 
     /// Performs the TLS handshake, if TLS is configured. Counts a failure, and then returns `None`.
@@ -369,4 +367,22 @@ async fn close(mut transport: Transport, has_unread_input: bool) {
         }
     };
     let _ = timeout(BODY_TIMEOUT, reading).await;
+}
+
+/// Waits for a connection on any of the listeners. Each call starts with another one, so that a busy socket
+/// cannot starve the others.
+fn accept_from_any(
+    listeners: &mut [TcpListener],
+) -> impl Future<Output = std::io::Result<(TcpStream, SocketAddr)>> {
+    if !listeners.is_empty() {
+        listeners.rotate_left(1);
+    }
+    std::future::poll_fn(move |context| {
+        for listener in listeners.iter() {
+            if let Poll::Ready(accepted) = listener.poll_accept(context) {
+                return Poll::Ready(accepted);
+            }
+        }
+        Poll::Pending
+    })
 }

@@ -97,25 +97,7 @@ impl GaugeQuery {
         if let Some(warning) = response.warnings().next() {
             return Err(QueryError::Partial(warning));
         }
-        let mut values = BTreeMap::new();
-        for series in &response.data.result {
-            if !series.histograms.is_empty() {
-                return Err(QueryError::Histogram);
-            }
-            let Some(value) = series.value_at(at) else { continue };
-            if value.is_infinite() {
-                return Err(QueryError::Infinite);
-            }
-            // The gauge has its own name, so only the other labels identify a series.
-            let mut labels = series.metric.clone();
-            labels.remove("__name__");
-            if values.insert(labels, value).is_some() {
-                return Err(QueryError::SameLabels);
-            }
-            if values.len() > MAX_SERIES {
-                return Err(QueryError::TooManySeries);
-            }
-        }
+        let mut values = values_at(response, at)?;
 
         // Just after an outage, the server may lack data, so an absent value is unknown and is not filled in.
         let is_recovering = recent.recovered_at.is_some_and(|recovered_at| at < recovered_at);
@@ -126,19 +108,7 @@ impl GaugeQuery {
         };
 
         recent.record(values.keys(), at);
-        let mut filled = BTreeMap::new();
-        for labels in recent.last_seen.keys() {
-            let value = match values.get(labels) {
-                Some(value) if !value.is_nan() => *value,
-                Some(_) | None => missing,
-            };
-            filled.insert(labels.clone(), value);
-        }
-        // No series is known, so a single one without labels carries the value.
-        if filled.is_empty() {
-            filled.insert(Labels::new(), missing);
-        }
-        Ok(filled)
+        Ok(recent.fill_in(&values, missing))
     }
 }
 
@@ -164,6 +134,48 @@ impl RecentSeries {
         let kept_for = if self.last_seen.len() > 2 * MAX_SERIES { Millis::ZERO } else { VANISHED_FOR };
         self.last_seen.retain(|_, seen| at.since(*seen) <= kept_for);
     }
+
+    /// Returns a value for each recent series: its own in `values`, or `missing` if that is absent or NaN.
+    fn fill_in(&self, values: &BTreeMap<Labels, f64>, missing: f64) -> BTreeMap<Labels, f64> {
+        let mut filled = BTreeMap::new();
+        for labels in self.last_seen.keys() {
+            let value = match values.get(labels) {
+                Some(value) if !value.is_nan() => *value,
+                Some(_) | None => missing,
+            };
+            filled.insert(labels.clone(), value);
+        }
+        if filled.is_empty() {
+            // No series is known, so a single one without labels carries the value.
+            filled.insert(Labels::new(), missing);
+        }
+        filled
+    }
+}
+
+/// Returns the value at `at` of each series in a response, by its labels. Fails for results that a gauge
+/// cannot represent.
+fn values_at(response: &Response<QueryResults>, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
+    let mut values = BTreeMap::new();
+    for series in &response.data.result {
+        if !series.histograms.is_empty() {
+            return Err(QueryError::Histogram);
+        }
+        let Some(value) = series.value_at(at) else { continue };
+        if value.is_infinite() {
+            return Err(QueryError::Infinite);
+        }
+        // The gauge has its own name, so only the other labels identify a series.
+        let mut labels = series.metric.clone();
+        labels.remove("__name__");
+        if values.insert(labels, value).is_some() {
+            return Err(QueryError::SameLabels);
+        }
+        if values.len() > MAX_SERIES {
+            return Err(QueryError::TooManySeries);
+        }
+    }
+    Ok(values)
 }
 
 #[cfg(test)]
