@@ -59,17 +59,7 @@ impl ClusterAccess {
 
         let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
         let Some(root) = self.root_for_key_authentication(signer.is_some())? else {
-            let urls = if given_urls.is_empty() {
-                DEV_REPLICA_URLS.map(str::to_owned).to_vec()
-            } else {
-                given_urls.to_vec()
-            };
-            return Ok(Connection {
-                client: checked_client(&self.settings, &urls)?,
-                urls,
-                roots: None,
-                signer,
-            });
+            return self.connect_without_key_authentication(signer);
         };
 
         let operator_key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
@@ -80,6 +70,17 @@ impl ClusterAccess {
         )?;
         let client = HttpClient::with_key(&self.settings, key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
+        self.follow_to_newest_root(&mut follower).await?;
+
+        check_addresses(&client, given_urls)?;
+        let urls = if given_urls.is_empty() { follower.urls() } else { given_urls }.to_vec();
+        Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
+    }
+
+    /// Advances `follower` to the cluster's newest root. Fails if the replicas refuse the operator's key.
+    ///
+    /// The follower's file is only a cache, so a failure to save it is ignored.
+    async fn follow_to_newest_root(&self, follower: &mut RootFollower) -> Result<(), ClientError> {
         // If the known committee is gone, root files beside the pinned one may lead to the current one.
         if let Some(pinned) = &self.root
             && Box::pin(follower.skip_lost_committees(pinned)).await
@@ -87,18 +88,26 @@ impl ClusterAccess {
             drop(follower.save());
         }
         match follower.follow().await {
-            // A newer root was found. Its file is only a cache, so a failure to save it is ignored.
-            Ok(true) => drop(follower.save()),
-            Ok(false) => {}
-            // The given URLs may belong to another listener, which does not need the key.
-            Err(_) if given_urls.iter().any(|url| !follower.urls().contains(url)) => {}
-            Err(KeyRefused(reason)) => {
-                return Err(ClientError::KeyRefused(escape_line(&reason).into_owned()));
+            Ok(has_new_root) => {
+                if has_new_root {
+                    drop(follower.save());
+                }
+                Ok(())
             }
+            // A given URL is not in the root. It may belong to another listener, which does not need the key.
+            Err(_) if self.replicas.iter().any(|url| !follower.urls().contains(url)) => Ok(()),
+            Err(KeyRefused(reason)) => Err(ClientError::KeyRefused(escape_line(&reason).into_owned())),
         }
-        check_addresses(&client, given_urls)?;
-        let urls = if given_urls.is_empty() { follower.urls() } else { given_urls }.to_vec();
-        Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
+    }
+
+    /// Creates a client for the given URLs, or else for those of `quorate dev`.
+    fn connect_without_key_authentication(&self, signer: Option<Signer>) -> Result<Connection, ClientError> {
+        let urls = if self.replicas.is_empty() {
+            DEV_REPLICA_URLS.map(str::to_owned).to_vec()
+        } else {
+            self.replicas.clone()
+        };
+        Ok(Connection { client: checked_client(&self.settings, &urls)?, urls, roots: None, signer })
     }
 
     /// Returns the pinned root if the client must authenticate with a key: the root lists API addresses, and

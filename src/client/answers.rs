@@ -94,32 +94,29 @@ impl Replicas {
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
     {
-        let results = self.gather(ask).await;
-        let urls = &self.urls;
-        let needed = self.needed;
-        if results.is_empty() {
-            return Err(ClientError::NoAnswerInTime);
-        }
         let mut by_url = Vec::new();
-        let mut errors = Vec::new();
-        for (url, result) in results {
+        let mut not_found = Vec::new();
+        let mut other_errors = Vec::new();
+        for (url, result) in self.gather(ask).await {
             match result {
                 Ok(answer) => by_url.push((url, answer)),
-                Err(error) => errors.push(error),
+                Err(error) if error.is_definite => not_found.push(error),
+                Err(error) => other_errors.push(error),
             }
         }
-        // A definite error is a "not found" response. It is more useful than others, such as a timeout.
-        let is_confirmed_not_found = errors.iter().filter(|error| error.is_definite).count() >= needed;
-        let best_error = errors.iter().find(|error| error.is_definite).or(errors.first()).cloned();
-        let is_outvoted = is_confirmed_not_found
-            && by_url.len() < needed
-            && by_url.iter().all(|(_, answer)| is_empty(answer));
-        if (by_url.is_empty() || is_outvoted)
-            && let Some(error) = best_error
-        {
-            return Err(ClientError::NoAnswer(error));
+
+        let needed = self.needed;
+        let has_only_few_empty_answers =
+            || by_url.len() < needed && by_url.iter().all(|(_, answer)| is_empty(answer));
+        let is_outvoted = not_found.len() >= needed && has_only_few_empty_answers();
+        if by_url.is_empty() || is_outvoted {
+            // "Not found" is more useful than other errors, such as a refused connection.
+            return Err(match not_found.into_iter().chain(other_errors).next() {
+                Some(error) => ClientError::NoAnswer(error),
+                None => ClientError::NoAnswerInTime,
+            });
         }
-        Ok(Answers { by_url, asked: urls.len(), needed })
+        Ok(Answers { by_url, asked: self.urls.len(), needed })
     }
 }
 

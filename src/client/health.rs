@@ -29,33 +29,12 @@ impl Health {
             lines.iter().map(|line| (line.url.trim_end_matches('/'), line)).collect();
         let answered =
             Vec::from_iter(lines.values().filter_map(|line| Some((*line, line.response.as_ref().ok()?))));
-        let mut sizes = Vec::from_iter(answered.iter().map(|(_, status)| status.replicas));
-        sizes.sort_unstable();
-        // The median keeps a faulty replica from deciding the committee's size.
-        let size = sizes.get(sizes.len() / 2).and_then(|size| CommitteeSize::new(*size).ok());
+        let size = median_committee_size(&answered);
 
-        // Each list is a replica's name with its problems. An earlier release sends no list, so a less
-        // complete one is inferred from its status. `sent_lists` omits those.
-        let mut problem_lists = Vec::new();
-        let mut sent_lists = Vec::new();
-        for (line, status) in &answered {
-            // If two replicas claim one name, their URLs identify them, so neither can impersonate the other.
-            let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
-            let name = if is_unique { &*status.replica } else { &*line.url };
-            let list = (name, &line.problems[..]);
-            problem_lists.push(list);
-            if !line.is_inferred {
-                sent_lists.push(list);
-            }
-        }
+        let names = unique_names(&answered);
         let max_faults = size.map_or(0, CommitteeSize::max_faults);
-        let mut problems = merge(&problem_lists, max_faults);
-        let has_mixed_releases = !sent_lists.is_empty() && sent_lists.len() < problem_lists.len();
-        if has_mixed_releases {
-            prefer_sent_lists(&mut problems, merge(&sent_lists, max_faults));
-        }
+        let mut problems = merge_problem_lists(&answered, &names, max_faults);
 
-        let names = Vec::from_iter(problem_lists.iter().map(|(name, _)| *name));
         let mut client_problems = unanswered(lines.values().copied(), &problems, &names);
         if let Some(size) = size {
             client_problems.extend(too_few_answers(answered.len(), lines.len(), size, &problems));
@@ -112,6 +91,50 @@ impl Health {
             }
         }
     }
+}
+
+/// Returns the median of the committee sizes that the replicas report, which a faulty replica cannot decide.
+fn median_committee_size(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<CommitteeSize> {
+    let mut sizes = Vec::from_iter(answered.iter().map(|(_, status)| status.replicas));
+    sizes.sort_unstable();
+    CommitteeSize::new(*sizes.get(sizes.len() / 2)?).ok()
+}
+
+/// Returns a name for each replica that answered. If two claim one name, their URLs identify them, so that
+/// neither can impersonate the other.
+fn unique_names<'a>(answered: &[(&'a ReplicaStatusResult, &'a StatusSnapshot)]) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for &(line, status) in answered {
+        let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
+        names.push(if is_unique { &*status.replica } else { &*line.url });
+    }
+    names
+}
+
+/// Merges the problem lists of the replicas that answered, which have these `names`.
+///
+/// A replica of an earlier release sends no list, so a less complete one is inferred from its status. If the
+/// releases are mixed, the lists that were really sent take precedence.
+fn merge_problem_lists(
+    answered: &[(&ReplicaStatusResult, &StatusSnapshot)],
+    names: &[&str],
+    max_faults: usize,
+) -> Vec<MergedProblem> {
+    let mut all_lists = Vec::new();
+    let mut sent_lists = Vec::new();
+    for ((line, _), name) in answered.iter().zip(names) {
+        let list = (*name, &line.problems[..]);
+        all_lists.push(list);
+        if !line.is_inferred {
+            sent_lists.push(list);
+        }
+    }
+    let mut problems = merge(&all_lists, max_faults);
+    let has_mixed_releases = !sent_lists.is_empty() && sent_lists.len() < all_lists.len();
+    if has_mixed_releases {
+        prefer_sent_lists(&mut problems, merge(&sent_lists, max_faults));
+    }
+    problems
 }
 
 /// Returns a headline if a cluster without problems still protects nothing.

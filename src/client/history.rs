@@ -58,19 +58,25 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     lines.extend(merge_local_entries(local_entries, needed));
     lines.sort_by_key(|line| (line.entry.height, line.entry.ordinal));
 
-    // If enough replicas answered, only confirmed lines count towards the limit, so that one replica cannot
-    // push the others' entries out of view.
     let enough_answered = pages.len() >= needed;
-    let counted_indexes =
-        Vec::from_iter((0..lines.len()).filter(|&index| lines[index].confirmed || !enough_answered));
-    let excess = counted_indexes.len().saturating_sub(limit);
-    let first_kept = if excess > 0 { counted_indexes[excess] } else { 0 };
+    let first_kept = first_index_within_limit(&lines, limit, enough_answered);
 
     // One faulty replica must not be able to claim that there are older entries, unless too few answered.
     let claims_needed = needed.min(pages.len()).max(1);
     let replicas_with_more = pages.iter().filter(|page| page.next.is_some()).count();
     let has_older = first_kept > 0 || replicas_with_more >= claims_needed;
     (lines.split_off(first_kept), has_older)
+}
+
+/// Returns the index from which on `lines` are the newest `limit`. If enough replicas answered, unconfirmed
+/// lines do not count towards the limit, so that one replica cannot push the others' entries out of view.
+fn first_index_within_limit(lines: &[HistoryLine<'_>], limit: usize, enough_answered: bool) -> usize {
+    let counts_towards_limit = |index: &usize| lines[*index].confirmed || !enough_answered;
+    let counted_indexes = Vec::from_iter((0..lines.len()).filter(counts_towards_limit));
+    if counted_indexes.len() <= limit {
+        return 0;
+    }
+    counted_indexes[counted_indexes.len() - limit]
 }
 
 /// Returns one line for each entry that comes from a committed block, in the version that most replicas have.
@@ -96,29 +102,40 @@ fn merge_committed_entries<'a>(pages: &[&'a HistoryPage], needed: usize) -> Vec<
 }
 
 /// Merges the entries about pages and lost sources, which replicas record at slightly different times. Each
-/// entry comes with the index of its replica. Entries with the same text within [`MAX_LOCAL_SKEW`] are one
-/// event. Returns one line for each event, which is confirmed if `needed` replicas agree on its details.
-fn merge_local_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
-    entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
-    let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();
-    for (replica, entry) in entries {
-        let is_same_event = |group: &&mut Vec<(usize, &HistoryEntry)>| {
-            let (_, first) = group[0];
-            first.what == entry.what && entry.time_ms.since(first.time_ms) <= MAX_LOCAL_SKEW
-        };
-        match groups.last_mut().filter(is_same_event) {
-            // Each replica gets only one vote for an event.
-            Some(group) if group.iter().any(|(other, _)| *other == replica) => {}
-            Some(group) => group.push((replica, entry)),
-            None => groups.push(vec![(replica, entry)]),
-        }
-    }
+/// entry comes with the index of its replica. Returns one line for each event, which is confirmed if `needed`
+/// replicas agree on its details.
+fn merge_local_entries(entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
+    let groups = group_by_event(entries);
     let lines = groups.iter().filter_map(|group| {
         let (&(_, entry), confirmed_by) =
             most_frequent(group, |(_, entry)| (&entry.who, &entry.why, &entry.policies, &entry.targets))?;
         Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
     });
     lines.collect()
+}
+
+/// Groups the entries that have the same text and lie within [`MAX_LOCAL_SKEW`] of the first. Each entry
+/// comes with the index of its replica, and a group has at most one entry of each replica.
+fn group_by_event(mut entries: Vec<(usize, &HistoryEntry)>) -> Vec<Vec<(usize, &HistoryEntry)>> {
+    entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
+    let is_same_event = |first: &HistoryEntry, later: &HistoryEntry| {
+        first.what == later.what && later.time_ms.since(first.time_ms) <= MAX_LOCAL_SKEW
+    };
+    let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();
+    for (replica, entry) in entries {
+        if let Some(group) = groups.last_mut()
+            && let (_, first) = group[0]
+            && is_same_event(first, entry)
+        {
+            let is_replica_counted = group.iter().any(|(other, _)| *other == replica);
+            if !is_replica_counted {
+                group.push((replica, entry));
+            }
+        } else {
+            groups.push(vec![(replica, entry)]);
+        }
+    }
+    groups
 }
 
 /// Returns what the merged history lacks. An entry is confirmed only if `needed` replicas have it, so that many

@@ -154,15 +154,11 @@ impl PolicyChange {
 
         let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
-        if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
-            return Err(PolicyChangeError::InvalidTargets(why));
+        if let Some(list) = list {
+            // Only whether the list applies matters here, not the result.
+            list.apply_to(&in_force.targets).map_err(PolicyChangeError::InvalidTargets)?;
         }
-        for pattern in genesis.patterns() {
-            let Some(known) = in_force.pattern(pattern.name()) else { continue };
-            pattern.check_replaces(known).map_err(|why| {
-                PolicyChangeError::InvalidTargets(format!("pattern {}: {why}", pattern.name()))
-            })?;
-        }
+        check_changed_patterns(&genesis, &in_force)?;
 
         let sources = SourceChange::from_geneses(&in_force, &genesis);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
@@ -273,4 +269,15 @@ impl PolicyChange {
         }
         (of_wider, self.served.status.owners_needed)
     }
+}
+
+/// Checks that each pattern of `wanted` may replace the pattern of the same name that is in force.
+fn check_changed_patterns(wanted: &Genesis, in_force: &Genesis) -> Result<(), PolicyChangeError> {
+    for pattern in wanted.patterns() {
+        let Some(known) = in_force.pattern(pattern.name()) else { continue };
+        pattern
+            .check_replaces(known)
+            .map_err(|why| PolicyChangeError::InvalidTargets(format!("pattern {}: {why}", pattern.name())))?;
+    }
+    Ok(())
 }

@@ -54,10 +54,12 @@ pub fn profile_path(name: &Path) -> Result<PathBuf, ClientError> {
     if is_profile_file(name) {
         return Ok(name.to_owned());
     }
-    let is_plain = |name: &&str| {
-        !name.is_empty()
-            && name.chars().all(|character| character.is_alphanumeric() || "._-".contains(character))
-    };
-    let invalid = || ClientError::InvalidProfileName(name.to_owned());
-    Ok(profile_directory()?.join(format!("{}.toml", name.to_str().filter(is_plain).ok_or_else(invalid)?)))
+    let directory = profile_directory()?;
+    let is_allowed = |character: char| character.is_alphanumeric() || "._-".contains(character);
+    match name.to_str() {
+        Some(text) if !text.is_empty() && text.chars().all(is_allowed) => {
+            Ok(directory.join(format!("{text}.toml")))
+        }
+        Some(_) | None => Err(ClientError::InvalidProfileName(name.to_owned())),
+    }
 }

@@ -168,17 +168,29 @@ impl ReplicaClient {
             };
         plans.drain(..plans.len().saturating_sub(limit));
 
-        // Each plan names its predecessor's digest, which reveals gaps whatever the replica reports. With
-        // fewer plans than requested, the oldest must be the target's first plan, whose `prev` is zero.
-        let mut expected_prev = if plans.len() < limit { Some(Digest::ZERO) } else { None };
+        // Fewer plans than requested must be all of the target's plans.
+        let must_start_at_first = plans.len() < limit;
+        let has_gap = self.has_gap(&plans, must_start_at_first)?;
+        let reason = || unavailable.unwrap_or_else(|| "the replica does not serve this data".to_owned());
+        Ok(PlanHistory { plans, unavailable: has_gap.then(reason) })
+    }
+
+    /// Returns whether a plan is missing between these, or before them if they `must_start_at_first`. Each
+    /// plan names its predecessor's digest, which reveals gaps whatever the replica reports.
+    fn has_gap(
+        &self,
+        plans: &VecDeque<Envelope>,
+        must_start_at_first: bool,
+    ) -> Result<bool, ReplicaClientError> {
+        // The `prev` of a target's first plan is zero.
+        let mut expected_prev = must_start_at_first.then_some(Digest::ZERO);
         let mut has_gap = false;
-        for envelope in &plans {
+        for envelope in plans {
             let prev = self.parse_plan(envelope)?.prev;
             has_gap |= expected_prev.is_some_and(|expected| prev != expected);
             expected_prev = Some(Digest::of(envelope.unverified_body()));
         }
-        let reason = || unavailable.unwrap_or_else(|| "the replica does not serve this data".to_owned());
-        Ok(PlanHistory { plans, unavailable: has_gap.then(reason) })
+        Ok(has_gap)
     }
 
     /// Fetches pages from the newest plan back, until there are at least `limit` plans or no more.

@@ -135,18 +135,13 @@ async fn export_from(
     let receipts = copy("receipts", u64::MAX).await?;
     let requests = copy("requests", u64::MAX).await?;
     let logged = head.document().log_size;
-    let mut plans = copy("plans", logged).await?;
-    // The database may lag behind the head, so wait for it. One with gaps will never have every plan.
-    for _ in 0..RETRIES {
-        if plans >= logged || has_gaps {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        plans = copy("plans", logged).await?;
-    }
-    if plans < logged && !has_gaps {
-        return Err(ExportError::DatabaseBehind { url, plans, logged });
-    }
+    let plans = if has_gaps {
+        // This database will never have every plan, so there is nothing to wait for.
+        copy("plans", logged).await?
+    } else {
+        copy_all_plans(replica, directory, logged, on_count).await?
+    };
+
     // The head is written last, so that an interrupted export never verifies.
     write(HEAD_FILE, &head.envelope().to_json())?;
     if let Err(error) = verify_export(directory, &cluster.root, &head.envelope().to_json()) {
@@ -163,6 +158,28 @@ async fn export_from(
         receipts,
         has_gaps,
     })
+}
+
+/// Writes all `logged` plans to their file, and returns their number. The replica's database may lag behind
+/// the head, so an incomplete copy is repeated up to [`RETRIES`] times.
+async fn copy_all_plans(
+    replica: &ReplicaClient,
+    directory: &Path,
+    logged: u64,
+    on_count: fn(u64, &str),
+) -> Result<u64, ExportError> {
+    let mut retries = 0;
+    loop {
+        let plans = copy_documents(replica, "plans", directory, logged, on_count).await?;
+        if plans >= logged {
+            return Ok(plans);
+        }
+        if retries == RETRIES {
+            return Err(ExportError::DatabaseBehind { url: replica.url().to_owned(), plans, logged });
+        }
+        retries += 1;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Returns the replicas with a database, and whether that database lacks blocks. Complete ones come first.
@@ -216,8 +233,10 @@ async fn copy_documents(
             return Err(ExportError::RepeatedPage { url: replica.url().to_owned(), kind });
         }
         cursor = page.next;
-        if cursor.is_none() || page.documents.is_empty() || count == limit {
-            return file.flush().map_err(failed).map(|()| count);
+        let is_last_page = cursor.is_none() || page.documents.is_empty();
+        if is_last_page || count == limit {
+            file.flush().map_err(failed)?;
+            return Ok(count);
         }
     }
 }

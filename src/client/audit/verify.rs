@@ -14,6 +14,7 @@ use super::{GAPS_FILE, HEAD_FILE, POLICIES_FILE, ROOTS_FILE};
 use quorate_config::{GenesisDefaults, IncompleteTarget, PolicyFile};
 use quorate_documents::{
     certified::{CertificateError, Certified},
+    genesis::Genesis,
     governance::Governance,
     head::Head,
     pattern::{display_name, is_stand_in, prefix_of},
@@ -79,39 +80,14 @@ pub fn verify_export(
 ) -> Result<AuditReport, VerifyError> {
     let roots = read_roots(&directory.join(ROOTS_FILE), pinned)?;
     let head = Certified::<Head>::verify(head, roots.newest_root().committee()).map_err(VerifyError::Head)?;
-    let Head { log_size, log_root, time, epoch, cluster, .. } = *head.document();
+    let Head { log_size, time, epoch, cluster, .. } = *head.document();
 
-    let mut log = MerkleTree::default();
-    let mut digests = BTreeSet::new();
-    for_each_line(&directory.join("plans.jsonl"), |line| {
-        let plan = Certified::<Plan>::verify_with_any_committee(line, roots.committees())?;
-        if !digests.insert(plan.digest()) {
-            return Err(LineError::RepeatedPlan);
-        }
-        log.append(plan.envelope().unverified_body());
-        Ok(())
-    })?;
-    let plans = log.size();
-    let complete = log.size() == log_size && log.root() == log_root;
-    // An export may lack plans only if it is marked as incomplete.
-    let has_declared_gaps = || plans < log_size && directory.join(GAPS_FILE).exists();
-    if !complete && !has_declared_gaps() {
-        return Err(if plans == log_size {
-            VerifyError::LogRoot
-        } else {
-            VerifyError::PlanCount { plans, logged: log_size }
-        });
-    }
+    let log = read_plan_log(&directory.join("plans.jsonl"), &roots)?;
+    let complete = check_log_against_head(&log, head.document(), directory)?;
 
     // Start with the agent and proposer keys in the policies. The requests add those used at other times.
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
-    let mut keys = AgentKeys::new();
-    for target in &genesis.targets {
-        keys.insert(target.id.clone(), vec![target.agent]);
-    }
-    for pattern in genesis.patterns() {
-        keys.insert(pattern.stand_in_id(), vec![pattern.agent]);
-    }
+    let mut keys = agent_keys_in(&genesis);
     let mut proposers = genesis.governance;
     let mut proposals_of_unknown_keys = 0;
     let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
@@ -133,13 +109,52 @@ pub fn verify_export(
         epoch,
         time_ms: time,
         complete,
-        plans,
+        plans: log.size(),
         logged: log_size,
         requests,
         receipts,
         receipts_of_unknown_keys,
         proposals_of_unknown_keys,
     })
+}
+
+/// Returns the agent key that the policies name for each target and pattern.
+fn agent_keys_in(genesis: &Genesis) -> AgentKeys {
+    let mut keys = AgentKeys::new();
+    for target in &genesis.targets {
+        keys.insert(target.id.clone(), vec![target.agent]);
+    }
+    for pattern in genesis.patterns() {
+        keys.insert(pattern.stand_in_id(), vec![pattern.agent]);
+    }
+    keys
+}
+
+/// Returns whether `log` is the whole log that `head` certifies. Any other log is an error, unless it is
+/// shorter and the export in `directory` declares that it has gaps.
+fn check_log_against_head(log: &MerkleTree, head: &Head, directory: &Path) -> Result<bool, VerifyError> {
+    let plans = log.size();
+    let logged = head.log_size;
+    if plans == logged {
+        return if log.root() == head.log_root { Ok(true) } else { Err(VerifyError::LogRoot) };
+    }
+    let has_declared_gaps = plans < logged && directory.join(GAPS_FILE).exists();
+    if has_declared_gaps { Ok(false) } else { Err(VerifyError::PlanCount { plans, logged }) }
+}
+
+/// Verifies the certificate of each plan in the file, and returns the log that the plans form.
+fn read_plan_log(path: &Path, roots: &Roots) -> Result<MerkleTree, VerifyError> {
+    let mut log = MerkleTree::default();
+    let mut digests = BTreeSet::new();
+    for_each_line(path, |line| {
+        let plan = Certified::<Plan>::verify_with_any_committee(line, roots.committees())?;
+        if !digests.insert(plan.digest()) {
+            return Err(LineError::RepeatedPlan);
+        }
+        log.append(plan.envelope().unverified_body());
+        Ok(())
+    })?;
+    Ok(log)
 }
 
 struct ReceiptCounts {

@@ -42,6 +42,39 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The delay before a request that the replicas refused for its epoch is sent again.
 const EPOCH_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How to continue with a request whose epoch ended before its outcome arrived.
+enum StepAfterEpochChange {
+    /// Sign it for the new epoch. `may_be_duplicate` is set if the first copy may have been committed too.
+    SignAgain { may_be_duplicate: bool },
+    /// Ask the replicas for the outcome of the first copy.
+    LookUpOutcome,
+}
+
+/// How often the replicas refused one delivery of a request.
+#[derive(Default)]
+struct RefusalCounts {
+    /// The refusals because the request is for another epoch than the replica's.
+    for_epoch: usize,
+    for_other_reasons: usize,
+}
+
+impl RefusalCounts {
+    fn record(&mut self, response: &SubmitResponse) {
+        if response.is_other_epoch() {
+            self.for_epoch += 1;
+        } else if matches!(response, SubmitResponse::Refused(_)) {
+            self.for_other_reasons += 1;
+        }
+    }
+
+    /// Returns whether the epoch is the sole reason for refusal, or f + 1 replicas give it. One faulty
+    /// replica can then neither hide the others' reason, nor end the retries with a reason of its own.
+    fn blames_epoch(&self, root: &VerifiedRoot) -> bool {
+        let is_sole_reason = self.for_epoch > 0 && self.for_other_reasons == 0;
+        is_sole_reason || self.for_epoch >= root.committee().size().weak_quorum()
+    }
+}
+
 impl OperatorSession {
     /// Signs the request, sends it to all replicas and waits until it is committed.
     pub async fn commit(
@@ -77,8 +110,6 @@ impl OperatorSession {
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
         let mut backoff = FIRST_BACKOFF;
-        // A counter that the user chose is never replaced, which rules out most retries.
-        let may_choose_counter = self.counter.is_none();
         // The counter of the last refused attempt, or 0 before the first.
         let mut refused_counter = 0;
         loop {
@@ -90,24 +121,22 @@ impl OperatorSession {
                 Err(next_root) => {
                     *root = *next_root;
                     *may_be_committed = true;
-                    // A second copy of a stop does no harm, and a stop must not wait.
-                    let is_repeatable = may_choose_counter && request.stopped_targets().is_some();
-                    // If the key has not reached this counter, the old epoch ended without the request.
-                    let is_safe_to_resend = is_repeatable
-                        || !client.has_used_counter(self.key_id(), signed.counter, root).await?;
-                    if is_safe_to_resend {
-                        // Only a repeated stop leaves the outcome of its first copy unknown.
-                        *may_be_committed = is_repeatable;
-                        progress.report(
-                            ProgressLevel::Step,
-                            "a new epoch has started; signing the request again",
-                        );
-                        continue;
+                    let next_step = self.step_after_epoch_change(&request, signed.counter, root).await?;
+                    match next_step {
+                        StepAfterEpochChange::SignAgain { may_be_duplicate } => {
+                            *may_be_committed = may_be_duplicate;
+                            progress.report(
+                                ProgressLevel::Step,
+                                "a new epoch has started; signing the request again",
+                            );
+                            continue;
+                        }
+                        StepAfterEpochChange::LookUpOutcome => {
+                            let outcome = client.await_outcome(&envelope, digest, root).await;
+                            *may_be_committed = !matches!(outcome, Err(OperatorClientError::Refused(_)));
+                            outcome
+                        }
                     }
-                    // The counter was used, so the request may have been committed. Look up its outcome.
-                    let outcome = client.await_outcome(&envelope, digest, root).await;
-                    *may_be_committed = !matches!(outcome, Err(OperatorClientError::Refused(_)));
-                    outcome
                 }
             };
             let error = match delivered {
@@ -118,11 +147,32 @@ impl OperatorSession {
                 Some(why) if client.time_left() > backoff => progress.report(ProgressLevel::Step, why),
                 Some(_) | None => return Err(error.into()),
             }
-            // Concurrent requests have different digests, so the first byte is a random fraction of 256.
-            let jittered_backoff = backoff * u32::from(digest.as_bytes()[0]) / 256;
-            tokio::time::sleep(jittered_backoff).await;
+            tokio::time::sleep(with_jitter(backoff, digest)).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
             refused_counter = signed.counter;
+        }
+    }
+
+    /// Decides how to continue with a request that was signed with `counter` in the epoch before that of
+    /// `root`, and whose outcome is unknown.
+    async fn step_after_epoch_change(
+        &self,
+        request: &OperatorAction,
+        counter: u64,
+        root: &VerifiedRoot,
+    ) -> Result<StepAfterEpochChange, ClientError> {
+        // A second copy of a stop does no harm, and a stop must not wait. But it needs a new counter, and one
+        // that the user chose is never replaced.
+        let may_choose_counter = self.counter.is_none();
+        if may_choose_counter && request.stopped_targets().is_some() {
+            return Ok(StepAfterEpochChange::SignAgain { may_be_duplicate: true });
+        }
+        if self.replicas.client.has_used_counter(self.key_id(), counter, root).await? {
+            // This request may be the one that used the counter.
+            Ok(StepAfterEpochChange::LookUpOutcome)
+        } else {
+            // The old epoch ended without the request.
+            Ok(StepAfterEpochChange::SignAgain { may_be_duplicate: false })
         }
     }
 
@@ -169,42 +219,35 @@ impl OperatorSession {
         root: &VerifiedRoot,
     ) -> Result<CommittedRequest, OperatorClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
-        // If the cluster does not support this kind of stop, the caller sends a plain one.
-        let has_fallback = matches!(signed.request, OperatorAction::StopWithDetails { .. });
         let digest = Digest::of(&signed.to_bytes());
         let mut print = progress.of_responses();
         loop {
-            let mut in_other_epoch = 0;
-            let mut other_refusals = 0;
-            let print_unless_retried = |replica: &str, response: &SubmitResponse| {
-                if response.is_other_epoch() {
-                    in_other_epoch += 1;
-                    return;
-                }
-                if matches!(response, SubmitResponse::Refused(_)) {
-                    other_refusals += 1;
-                }
-                // Do not alarm the user with a refusal that the caller handles by sending another request.
-                let falls_back = has_fallback
-                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
-                let is_signed_again =
-                    self.retries_stale_counter(&signed.request) && response.is_stale_counter_error();
-                if !falls_back && !is_signed_again {
+            let mut refusals = RefusalCounts::default();
+            let on_response = |replica: &str, response: &SubmitResponse| {
+                refusals.record(response);
+                // A refusal that leads to another attempt would only alarm the user.
+                if !self.leads_to_retry(&signed.request, response) {
                     print(replica, response);
                 }
             };
-            let delivered = client.deliver_request(envelope, digest, root, print_unless_retried).await;
-            // Retry only if the epoch is the sole reason for refusal, or f + 1 replicas give it. One faulty
-            // replica can then neither hide the others' reason, nor end the wait with a reason of its own.
-            let is_sole_reason = in_other_epoch > 0 && other_refusals == 0;
-            let is_confirmed_reason = in_other_epoch >= root.committee().size().weak_quorum();
+            let delivered = client.deliver_request(envelope, digest, root, on_response).await;
             let is_refused = matches!(delivered, Err(OperatorClientError::Refused(_)));
-            let is_between_epochs = is_refused && (is_sole_reason || is_confirmed_reason);
-            if !is_between_epochs || client.time_left() <= MAX_BACKOFF {
+            let is_between_epochs = is_refused && refusals.blames_epoch(root);
+            let has_time_to_retry = client.time_left() > MAX_BACKOFF;
+            if !(is_between_epochs && has_time_to_retry) {
                 return delivered;
             }
             tokio::time::sleep(EPOCH_RETRY_INTERVAL).await;
         }
+    }
+
+    /// Returns whether this session handles the response by sending `request` again, or another in its place.
+    fn leads_to_retry(&self, request: &OperatorAction, response: &SubmitResponse) -> bool {
+        // If the cluster does not support a stop with details, a plain stop is sent.
+        let falls_back = matches!(request, OperatorAction::StopWithDetails { .. })
+            && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
+        let gets_new_counter = self.retries_stale_counter(request) && response.is_stale_counter_error();
+        response.is_other_epoch() || falls_back || gets_new_counter
     }
 
     /// Signs the request. Unless `--counter` was given, the request's counter is higher than both the newest
@@ -282,6 +325,12 @@ impl OperatorSession {
         };
         Ok(rules.is_some_and(Rules::authenticates_by_key))
     }
+}
+
+/// Returns a random fraction of `backoff`. Concurrent requests have different digests, so the first byte of a
+/// request's digest serves as the random number.
+fn with_jitter(backoff: Duration, request: Digest) -> Duration {
+    backoff * u32::from(request.as_bytes()[0]) / 256
 }
 
 /// The maximum difference between the local clock and the cluster's agreed time. Beyond it, requests use the

@@ -103,11 +103,17 @@ impl OperatorClient {
         if let Some(result) = find_agreed_effect(&round, agreement) {
             return result;
         }
-        let errors = error_messages(responses.values());
-        match responses.values().filter(|response| **response == SubmitResponse::Taken).count() {
-            0 => Err(OperatorClientError::Unanswered(errors)),
-            taken => Err(OperatorClientError::NotCommitted { taken, given: round.listed(), said: errors }),
-        }
+        Err(timeout_error(&responses, round.listed()))
+    }
+}
+
+/// Returns the error for a request that has no agreed outcome at the deadline. `responses` has the last
+/// response of each replica, and `given` is the number of replicas that were asked.
+fn timeout_error(responses: &BTreeMap<usize, SubmitResponse>, given: usize) -> OperatorClientError {
+    let errors = error_messages(responses.values());
+    match responses.values().filter(|response| **response == SubmitResponse::Taken).count() {
+        0 => OperatorClientError::Unanswered(errors),
+        taken => OperatorClientError::NotCommitted { taken, given, said: errors },
     }
 }
 
@@ -178,28 +184,35 @@ async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Deliver
     let limits = ResponseLimits { timeout: RESPONSE_LIMITS.timeout + LONG_POLL, ..RESPONSE_LIMITS };
     let by_digest = format!("{}/{digest}?wait={}", routes::OPERATOR_REQUESTS, LONG_POLL.as_secs());
     let by_signer = format!("{by_digest}&signer={signer}");
-    let mut supports_signer_filter = true;
+    let parse = |body: &[u8]| {
+        let outcome: RequestOutcome = serde_json::from_slice(body).ok()?;
+        (outcome.digest == *digest).then_some(outcome)
+    };
+
+    // With the parameter `signer`, the replica returns only this signer's outcome.
     loop {
-        let response = replica
-            .get_any_status(if supports_signer_filter { &by_signer } else { &by_digest }, limits)
-            .await
-            .ok();
-        // Release 0.2.0 refuses the parameter, and keeps only the first outcome for a digest.
-        if supports_signer_filter
-            && response.as_ref().is_some_and(|response| response.status == StatusCode::BAD_REQUEST)
-        {
-            supports_signer_filter = false;
-            continue;
+        if let Ok(response) = replica.get_any_status(&by_signer, limits).await {
+            if response.status == StatusCode::BAD_REQUEST {
+                break;
+            }
+            if let Some(outcome) = parse(&response.body) {
+                return Delivery::Decided(outcome);
+            }
         }
-        let outcome = response.and_then(|response| serde_json::from_slice(&response.body).ok());
-        if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == *digest) {
-            // With the signer filter, the replica returns only this signer's outcome.
-            let is_own =
-                supports_signer_filter || operator.as_ref().is_none_or(|name| *name == outcome.operator);
-            return if is_own {
-                Delivery::Decided(outcome)
-            } else {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    // The replica refused that parameter, as release 0.2.0 does. It keeps only the first outcome for a
+    // digest, which may be another operator's.
+    loop {
+        if let Ok(response) = replica.get_any_status(&by_digest, limits).await
+            && let Some(outcome) = parse(&response.body)
+        {
+            let is_of_another_operator = operator.as_ref().is_some_and(|name| *name != outcome.operator);
+            return if is_of_another_operator {
                 Delivery::Submitted(SubmitResponse::Refused(IDENTICAL_REQUEST.to_owned()))
+            } else {
+                Delivery::Decided(outcome)
             };
         }
         tokio::time::sleep(POLL_INTERVAL).await;

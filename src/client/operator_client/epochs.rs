@@ -18,7 +18,7 @@ use crate::{
     Agreement, most_frequent,
     roots::{agree_on_successor, append_successors, root_path, successor_path},
 };
-use quorate_api::OutdatedAgents;
+use quorate_api::{OutdatedAgents, status::StatusSnapshot};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpResponse;
@@ -35,6 +35,47 @@ pub struct ClusterTopology {
     pub addresses: Vec<String>,
     /// The targets whose agent has not identified itself to any replica.
     pub unheard: Vec<TargetId>,
+}
+
+/// The progress of submitting a root to the replicas.
+struct RootSubmission {
+    /// The root, with the replicas' signatures that were collected so far.
+    signed: VerifiedRoot,
+    /// The last response of each replica, by index.
+    responses: BTreeMap<usize, SubmitResponse>,
+    /// Whether any replica has queued the root for consensus.
+    is_queued: bool,
+}
+
+impl RootSubmission {
+    /// Records the answer of a replica that accepted the root as the successor of `before`.
+    fn record_acceptance(&mut self, answer: &HttpResponse, before: &VerifiedRoot) {
+        let parsed = parse_root_response(answer, before, &self.signed);
+        self.is_queued |= parsed.is_queued;
+        if let Some(signed) = parsed.with_more_signatures {
+            self.signed = signed;
+        }
+    }
+
+    fn taken_count(&self) -> usize {
+        self.responses.values().filter(|response| **response == SubmitResponse::Taken).count()
+    }
+
+    /// Explains why no replica has queued the root as the successor of `before`.
+    fn not_queued_error(&self, before: &VerifiedRoot) -> OperatorClientError {
+        let mut errors = error_messages(self.responses.values());
+        if self.taken_count() > 0 {
+            // Some replicas signed the root, but too few to queue it.
+            let got = self.signed.count_accepting_replicas(before.committee());
+            let needed = before.committee().size().quorum();
+            errors.push(RootRefusal::TooFewAccept { got, needed }.to_string());
+        }
+        if self.responses.values().any(SubmitResponse::is_refusal) {
+            OperatorClientError::Refused(errors)
+        } else {
+            OperatorClientError::Unanswered(errors)
+        }
+    }
 }
 
 impl OperatorClient {
@@ -107,58 +148,54 @@ impl OperatorClient {
         route: &str,
         before: &VerifiedRoot,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &SubmitResponse),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        // The root may need the signatures of a quorum of replicas before one queues it for consensus. The
-        // first pass collects them, and the second submits the signed root.
+        let submission = self.post_until_queued(route, before, root, progress).await;
+        if !submission.is_queued {
+            return Err(submission.not_queued_error(before));
+        }
+        let served_by = self.await_root_served(before, root).await;
+        served_by.ok_or_else(|| OperatorClientError::NotCommitted {
+            taken: submission.taken_count(),
+            given: self.replica_count(),
+            said: error_messages(submission.responses.values()),
+        })
+    }
+
+    /// Posts `root` to each replica in turn, so that one of them queues it for consensus.
+    ///
+    /// The root may first need the signatures of a quorum of replicas. One pass collects them, and a second
+    /// submits the signed root.
+    async fn post_until_queued(
+        &self,
+        route: &str,
+        before: &VerifiedRoot,
+        root: &VerifiedRoot,
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> RootSubmission {
         const MAX_PASSES: usize = 2;
-        let mut responses = BTreeMap::new();
-        let mut signed = root.clone();
-        let mut is_queued = false;
+        let mut submission =
+            RootSubmission { signed: root.clone(), responses: BTreeMap::new(), is_queued: false };
         for _ in 0..MAX_PASSES {
             for (index, replica) in self.replicas.iter().enumerate() {
-                let body = signed.envelope().to_json();
-                let response = match replica.post(route, body).await {
+                let response = match replica.post(route, submission.signed.envelope().to_json()).await {
                     Ok(answer) => {
-                        let parsed = parse_root_response(&answer, before, &signed);
-                        is_queued |= parsed.is_queued;
-                        signed = parsed.with_more_signatures.unwrap_or(signed);
+                        submission.record_acceptance(&answer, before);
                         SubmitResponse::Taken
                     }
                     Err(response) => response,
                 };
-                if responses.get(&index) != Some(&response) {
+                let has_changed = submission.responses.get(&index) != Some(&response);
+                if has_changed {
                     progress(&replica.url, &response);
                 }
-                responses.insert(index, response);
+                submission.responses.insert(index, response);
             }
-            if is_queued || responses.values().all(SubmitResponse::is_refusal) {
+            if submission.is_queued || submission.responses.values().all(SubmitResponse::is_refusal) {
                 break;
             }
         }
-
-        let taken = responses.values().filter(|response| **response == SubmitResponse::Taken).count();
-        let mut errors = error_messages(responses.values());
-        if !is_queued {
-            let got = signed.count_accepting_replicas(before.committee());
-            let needed = before.committee().size().quorum();
-            // Some replicas signed the root, but too few to queue it.
-            if taken > 0 {
-                errors.push(RootRefusal::TooFewAccept { got, needed }.to_string());
-            }
-            return Err(if responses.values().any(SubmitResponse::is_refusal) {
-                OperatorClientError::Refused(errors)
-            } else {
-                OperatorClientError::Unanswered(errors)
-            });
-        }
-
-        let served_by = self.await_root_served(before, root).await;
-        served_by.ok_or(OperatorClientError::NotCommitted {
-            taken,
-            given: self.replica_count(),
-            said: errors,
-        })
+        submission
     }
 
     /// Waits until the replicas serve `root`, the successor of `before`, which shows that its epoch has
@@ -236,12 +273,9 @@ impl OperatorClient {
                 let has_polled_any = has_agent.entry(line.target.clone()).or_insert(false);
                 *has_polled_any |= line.agent_asked_ms.is_some();
             }
-            // Use the address that most peers report for each replica.
             for (index, address) in root.committee().replicas().zip(&mut addresses) {
-                let mut peers = Vec::from_iter(poll.responses().flat_map(|status| &status.peers));
-                peers.retain(|peer| peer.replica == index.to_string() && !peer.address.is_empty());
-                if let Some((peer, _)) = most_frequent(&peers, |peer| &peer.address) {
-                    address.clone_from(&peer.address);
+                if let Some(reported) = most_reported_address(poll.responses(), &index.to_string()) {
+                    *address = reported;
                 }
             }
             // A replica reports only its peers, so it takes two responses to cover every address.
@@ -253,6 +287,17 @@ impl OperatorClient {
         let unheard = has_agent.into_iter().filter(|(_, has_agent)| !has_agent).map(|(target, _)| target);
         ClusterTopology { addresses, unheard: unheard.collect() }
     }
+}
+
+/// Returns the peer address that most of the `statuses` report for the replica with this name.
+fn most_reported_address<'a>(
+    statuses: impl Iterator<Item = &'a StatusSnapshot>,
+    replica: &str,
+) -> Option<String> {
+    let mut peers = Vec::from_iter(statuses.flat_map(|status| &status.peers));
+    peers.retain(|peer| peer.replica == replica && !peer.address.is_empty());
+    let (peer, _count) = most_frequent(&peers, |peer| &peer.address)?;
+    Some(peer.address.clone())
 }
 
 /// What a replica did with a submitted root.

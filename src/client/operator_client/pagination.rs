@@ -23,7 +23,7 @@ use quorate_api::{
     pages::{PoliciesPage, RemovedPage, TargetPage},
     patterns::{BoundKeys, MembersPage},
     routes,
-    status::StatusSnapshot,
+    status::{StatusSnapshot, TargetStatus},
 };
 use quorate_documents::{genesis::Genesis, policy::Target, root::VerifiedRoot};
 use quorate_runtime::http::client::ResponseLimits;
@@ -207,25 +207,36 @@ impl PageReader {
             StatusPart::Summary => {}
             StatusPart::Named(names) => {
                 let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
-                for names in names.chunks(NAMES_PER_QUERY) {
-                    let path = format!("/v1/status/targets?names={}", names.join(","));
-                    status
-                        .targets
-                        .extend(self.fetch_json::<TargetPage>(&path, RESPONSE_LIMITS).await?.targets);
-                }
+                status.targets.extend(self.fetch_named_targets(&names).await?);
             }
-            StatusPart::Targets => {
-                let mut next_query = Some(String::new());
-                while let Some(cursor) = next_query {
-                    let page: TargetPage =
-                        self.fetch_json(&format!("/v1/status/targets{cursor}"), RESPONSE_LIMITS).await?;
-                    status.targets.extend(page.targets);
-                    next_query = page.next.map(|after| format!("?after={after}"));
-                }
-            }
+            StatusPart::Targets => status.targets.extend(self.fetch_all_targets().await?),
             StatusPart::Whole => return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await,
         }
         Ok(status)
+    }
+
+    /// Fetches the statuses of these targets, in batches.
+    async fn fetch_named_targets(&mut self, names: &[&str]) -> Result<Vec<TargetStatus>, SubmitResponse> {
+        let mut targets = Vec::new();
+        for batch in names.chunks(NAMES_PER_QUERY) {
+            let path = format!("/v1/status/targets?names={}", batch.join(","));
+            let page: TargetPage = self.fetch_json(&path, RESPONSE_LIMITS).await?;
+            targets.extend(page.targets);
+        }
+        Ok(targets)
+    }
+
+    /// Fetches the statuses of all targets, page by page.
+    async fn fetch_all_targets(&mut self) -> Result<Vec<TargetStatus>, SubmitResponse> {
+        let mut targets = Vec::new();
+        let mut query = String::new();
+        loop {
+            let page: TargetPage =
+                self.fetch_json(&format!("/v1/status/targets{query}"), RESPONSE_LIMITS).await?;
+            targets.extend(page.targets);
+            let Some(after) = page.next else { return Ok(targets) };
+            query = format!("?after={after}");
+        }
     }
 
     /// Fetches all pages of the items that await an operator's review.

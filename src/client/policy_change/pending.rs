@@ -54,11 +54,17 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         )
         .ok()
     })?;
-    let OperatorAction::ChangePolicies { policies, targets, sources, times, .. } = &request.request().request
-    else {
+    let wanted = apply_policy_change(&request.request().request, in_force)?;
+    to_policy_file(&wanted)
+}
+
+/// Returns the configuration that results from `action`. A part that the action omits stays as it is
+/// `in_force`. Returns `None` if the action is no policy change, or the result is invalid.
+fn apply_policy_change(action: &OperatorAction, in_force: &Genesis) -> Option<Genesis> {
+    let OperatorAction::ChangePolicies { policies, targets, sources, times, .. } = action else {
         return None;
     };
-    // Apply each part of the request to the configuration in force.
+
     let mut targets = match targets {
         Some(change) => change.targets.apply_to(&in_force.targets).ok()?,
         None => in_force.targets.clone(),
@@ -73,6 +79,11 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         .with_policies(&policies)
         .ok()?;
     wanted.check().ok()?;
+    Some(wanted)
+}
+
+/// Returns a policy file that asks for exactly the configuration `wanted`.
+fn to_policy_file(wanted: &Genesis) -> Option<PolicyFile> {
     // `policy_text` omits empty lists, and a file that omits relays or sources leaves them as they are.
     let mut text = String::new();
     if wanted.relays.is_empty() {
@@ -81,6 +92,6 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     if wanted.sources.is_empty() {
         text += "source = []\n";
     }
-    text += &policy_text(&wanted);
+    text += &policy_text(wanted);
     PolicyFile::parse("the pending change", &text).ok()
 }

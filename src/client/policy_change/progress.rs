@@ -7,7 +7,7 @@ use super::{PolicyChange, PolicyChangeError};
 use crate::{Diagnosis as _, ErrorKind, OperatorSession};
 use quorate_api::ServedPolicies;
 use quorate_config::{PolicyDiff, coverage::CoverageReport, time_zones::time_zone_warnings};
-use quorate_documents::root::VerifiedRoot;
+use quorate_documents::root::{RequestKind, VerifiedRoot};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, UnixMillis};
 
@@ -56,21 +56,26 @@ impl PolicyChange {
         })?;
         let operator_name = session.operator().map_or("", |operator| &operator.name);
         // Replicas that have not applied the request yet still serve the previous state.
-        let is_reported = |served: &ServedPolicies| {
-            let mut signatures = served.status.waiting.iter();
-            served.text != self.served.text
-                || signatures
-                    .any(|signature| signature.operator == operator_name && signature.policies == self.digest)
+        let reflects_request = |served: &ServedPolicies| {
+            let lists_this_signature =
+                served.status.waiting.iter().any(|signature| {
+                    signature.operator == operator_name && signature.policies == self.digest
+                });
+            lists_this_signature || served.text != self.served.text
         };
-        let served = session.replicas.await_policies(is_reported).await?;
-        let have_policies_changed = served.text != self.served.text;
-        // If the policies changed, compare again: either this change took effect, or another one did first.
-        let after =
-            if have_policies_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
-        let progress = after.progress(&session.replicas.root);
-        if have_policies_changed && !progress.in_force {
-            return Err(PolicyChangeError::Overtaken);
-        }
+        let served = session.replicas.await_policies(reflects_request).await?;
+        let root = &session.replicas.root;
+        let progress = if served.text == self.served.text {
+            // The signature is recorded, and the policies are unchanged.
+            Self { served, ..self }.progress(root)
+        } else {
+            // Either this change took effect, or another one did first. Comparing again shows which.
+            let progress = Self::new(self.file, served)?.progress(root);
+            if !progress.in_force {
+                return Err(PolicyChangeError::Overtaken);
+            }
+            progress
+        };
         Ok(PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })
     }
 }
@@ -83,21 +88,20 @@ impl PolicyProgress {
         let mut warnings = time_zone_warnings(&wanted.genesis.governance, wall_clock());
         warnings.extend(quorate_config::warnings_under_rules(&wanted.genesis));
         warnings.extend(wanted.cut_off_warning());
-        // This is the result if the file changes nothing. Otherwise it supplies the digest and the warnings.
-        let when_in_force = Self {
-            policies,
-            in_force: true,
-            changes: None,
-            coverage: None,
-            warnings,
-            signed_by: status.signed_by.clone(),
-            owners_missing: 0,
-            must_sign: Vec::new(),
-            may_sign: Vec::new(),
-            until_ms: None,
-        };
         if wanted.diff.is_empty() {
-            return Self { policies: status.in_force, ..when_in_force };
+            // The file changes nothing, so it describes the policies in force.
+            return Self {
+                policies: status.in_force,
+                in_force: true,
+                changes: None,
+                coverage: None,
+                warnings,
+                signed_by: status.signed_by.clone(),
+                owners_missing: 0,
+                must_sign: Vec::new(),
+                may_sign: Vec::new(),
+                until_ms: None,
+            };
         }
 
         let now = wall_clock();
@@ -107,17 +111,15 @@ impl PolicyProgress {
         let (mut must_sign, min_owners) = wanted.required_owners();
         must_sign.retain(|owner| !signed_owners.contains(owner.as_str()));
 
-        let mut may_sign = Vec::new();
-        for (key, operator) in root.operators().iter() {
-            let is_allowed =
-                root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
+        let would_count = |owner: &str| {
             // Without a minimum number of owners, only the signatures of the mandatory ones count.
-            let would_count = min_owners > 0 || must_sign.contains(&operator.owner);
-            if is_allowed && would_count && !signed_owners.contains(operator.owner.as_str()) {
-                may_sign.push(format!("{} ({})", operator.name, operator.owner));
-            }
-        }
+            let is_wanted = min_owners > 0 || must_sign.contains(owner);
+            is_wanted && !signed_owners.contains(owner)
+        };
+        let may_sign = list_policy_signers(root, would_count);
         Self {
+            policies,
+            warnings,
             in_force: false,
             changes: Some(wanted.diff.clone()),
             coverage: wanted.coverage_report(),
@@ -126,7 +128,18 @@ impl PolicyProgress {
             must_sign: must_sign.into_iter().collect(),
             may_sign,
             until_ms: signatures.map(|one| one.until_ms).min(),
-            ..when_in_force
         }
     }
+}
+
+/// Lists, as `NAME (OWNER)`, the operators who are allowed to sign policies and whose owner is `selected`.
+fn list_policy_signers(root: &VerifiedRoot, selected: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut signers = Vec::new();
+    for (key, operator) in root.operators().iter() {
+        let is_allowed = root.operators().scope_of(key).allows(RequestKind::Policies);
+        if is_allowed && selected(&operator.owner) {
+            signers.push(format!("{} ({})", operator.name, operator.owner));
+        }
+    }
+    signers
 }

@@ -11,7 +11,10 @@ use std::{
 use super::{ROOT_LIMITS, append_successors, root_path, successor_path, to_json_lines};
 use crate::{Agreement, Round, files::read_envelope, operator_client::endpoint::error_message};
 use quorate_documents::root::{Roots, VerifiedRoot};
-use quorate_runtime::{durable::replace_file, http::client::HttpClient};
+use quorate_runtime::{
+    durable::replace_file,
+    http::client::{HttpClient, HttpError, HttpResponse},
+};
 
 /// Pins the key of each replica for its API address, and returns the URLs in committee order. The list is empty
 /// if the root has no API addresses.
@@ -82,14 +85,7 @@ impl RootFollower {
             if newest.committee().epoch() > known_epoch {
                 update_urls(client, newest, &mut chain_urls);
             }
-            // A root without API addresses keeps the earlier URLs, which may be fewer than f + 1. Count the
-            // missing replicas as silent, so that the threshold does not shrink.
-            let replica_count = chain_urls.len().max(newest.committee().size().weak_quorum());
-            Round::ask_some((0..replica_count).map(|index| {
-                let client = client.clone();
-                let address = format!("{}{}", chain_urls.get(index)?, successor_path(newest));
-                Some(async move { client.get(&address, ROOT_LIMITS).await })
-            }))
+            ask_for_successor(client, &chain_urls, newest)
         };
         let mut last_round = append_successors(&mut chain, Agreement::one_honest, ask).await;
         if chain.newest_root().committee().epoch() > known_epoch {
@@ -133,6 +129,22 @@ impl RootFollower {
     pub fn save(&self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| replace_file(file, &to_json_lines(&self.roots)))
     }
+}
+
+/// Requests the successor of `root` from each of the `urls`.
+fn ask_for_successor(
+    client: &HttpClient,
+    urls: &[String],
+    root: &VerifiedRoot,
+) -> Round<Result<HttpResponse, HttpError>> {
+    // A root without API addresses keeps the earlier URLs, which may be fewer than f + 1. Count the missing
+    // replicas as silent, so that the threshold does not shrink.
+    let replica_count = urls.len().max(root.committee().size().weak_quorum());
+    Round::ask_some((0..replica_count).map(|index| {
+        let client = client.clone();
+        let address = format!("{}{}", urls.get(index)?, successor_path(root));
+        Some(async move { client.get(&address, ROOT_LIMITS).await })
+    }))
 }
 
 /// Returns each valid extension of `chain` by the root files beside `pinned`, shortest first.
