@@ -51,7 +51,7 @@ impl Agreement {
     /// frequent version. Returns `None` if no replica answered.
     pub(crate) fn new(results: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
         let statuses = Vec::from_iter(results.iter().filter_map(|line| line.response.as_ref().ok()));
-        // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
+        // If fewer than `needed` answered, keep what all of those report. The pages label it as a claim.
         let min_replicas = needed.min(statuses.len());
         let (_url, median) = median_status(results)?;
         // Fields that are not combined below come from the replica with the median progress.
@@ -91,16 +91,9 @@ impl Agreement {
         status.conduct = with_conduct.conduct.clone();
         status.margin = with_margin.margin.clone();
 
-        let mut times = Vec::from_iter(statuses.iter().map(|status| status.agreed_time_ms));
-        times.sort_unstable();
-        // Use the latest time that `min_replicas` replicas have reached.
-        status.agreed_time_ms = times[times.len() - min_replicas];
+        status.agreed_time_ms = latest_time_reached_by(min_replicas, &statuses);
 
-        // The configuration decides what is fetched and shown, so it always needs f + 1 replicas.
-        let configuration = match most_frequent(&statuses, |status| ConfigurationKey::from_status(status)) {
-            Some((status, count)) if count >= needed => Some(ConfigurationKey::from_status(status)),
-            Some(_) | None => None,
-        };
+        let configuration = confirmed_configuration(&statuses, needed);
         Some(Self {
             status,
             rows,
@@ -116,6 +109,20 @@ impl Agreement {
     pub(crate) fn target(&self, target: &TargetId) -> Option<(&TargetStatus, usize)> {
         self.rows.get(target).map(|(index, count)| (&self.status.targets[*index], *count))
     }
+}
+
+/// Returns the latest agreed time that at least `min_replicas` of the replicas have reached.
+fn latest_time_reached_by(min_replicas: usize, statuses: &[&StatusSnapshot]) -> UnixMillis {
+    let mut times = Vec::from_iter(statuses.iter().map(|status| status.agreed_time_ms));
+    times.sort_unstable();
+    times[times.len() - min_replicas]
+}
+
+/// Returns the configuration that `needed` replicas (f + 1) report. It decides what is fetched and shown, so
+/// fewer are never enough, even if only few have answered.
+fn confirmed_configuration(statuses: &[&StatusSnapshot], needed: usize) -> Option<ConfigurationKey> {
+    let (status, count) = most_frequent(statuses, |status| ConfigurationKey::from_status(status))?;
+    (count >= needed).then(|| ConfigurationKey::from_status(status))
 }
 
 /// Returns the parts of a row that the console shows. Times that each replica measures itself count only as present

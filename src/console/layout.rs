@@ -32,18 +32,11 @@ impl Context {
             link rel="icon" href="icon.svg";
             script src="live.js" defer {}
         };
-        let waiting_count = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
-        // The navigation has only the sections that the cluster uses, and the current one.
         let body = html! {
             a.skip href="#main" { "Skip to the content" }
             header.bar {
                 span.brand { "quorate" }
-                nav aria-label="Sections" { @for (path, name) in SECTIONS.into_iter().filter(|(path, _)| *path == section || self.uses(path)) {
-                    a href=(path) aria-current=[(path == section).then_some("page")] {
-                        (name)
-                        @if path == "review" && waiting_count > 0 { " (" (waiting_count) ")" }
-                    }
-                } }
+                (self.navigation(section))
                 span.muted { (self.operator().map_or("read-only", |operator| &operator.name)) }
                 @if self.operator().is_some() { a.button.bad href="confirm?action=stop" { "Stop all" } }
             }
@@ -59,28 +52,34 @@ impl Context {
         (status, Html(document(&title, &head, &body))).into_response()
     }
 
+    /// Returns the links to the sections that the cluster uses, and to the `current` one.
+    fn navigation(&self, current: &str) -> Markup {
+        let waiting_count = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
+        let sections = SECTIONS.into_iter().filter(|(path, _)| *path == current || self.uses(path));
+        html! {
+            nav aria-label="Sections" {
+                @for (path, name) in sections {
+                    a href=(path) aria-current=[(path == current).then_some("page")] {
+                        (name)
+                        @if path == "review" && waiting_count > 0 { " (" (waiting_count) ")" }
+                    }
+                }
+            }
+        }
+    }
+
     /// Returns whether the cluster uses what a section shows.
     pub(crate) fn uses(&self, section: &str) -> bool {
         let root = self.link.roots.newest_root();
         let genesis = self.view.as_ref().and_then(|view| view.genesis());
         match section {
             "committee" => root.committee().size().replicas() > 1,
-            "hazards" => genesis.is_some_and(|genesis| {
-                genesis
-                    .named_sources()
-                    .iter()
-                    .any(|source| source.as_str() == quorate_monitor::LINEAGE_SOURCE)
-            }),
+            "hazards" => genesis.is_some_and(reads_lineage),
             "review" => {
-                let needs_approvals = |genesis: &Genesis| {
-                    let mut actions = genesis.declarations().filter_map(|(policy, _)| policy.action.as_ref());
-                    !genesis.governance.proposers.is_empty()
-                        || actions.any(|action| action.controls.approvals.needed > 0)
-                };
-                // A lone operator needs the section only if something requires approval, or is waiting now.
-                root.operators().iter().count() > 1
-                    || genesis.is_some_and(needs_approvals)
-                    || self.loaded().is_ok_and(|loaded| !items_to_review(loaded, None).is_empty())
+                let has_several_operators = root.operators().iter().count() > 1;
+                let has_waiting_items =
+                    || self.loaded().is_ok_and(|loaded| !items_to_review(loaded, None).is_empty());
+                has_several_operators || genesis.is_some_and(needs_approvals) || has_waiting_items()
             }
             _ => true,
         }
@@ -127,4 +126,15 @@ impl Context {
         }
         footer
     }
+}
+
+/// Returns whether the configuration has a proposer, or a policy whose plans need approval.
+fn needs_approvals(genesis: &Genesis) -> bool {
+    let mut actions = genesis.declarations().filter_map(|(policy, _)| policy.action.as_ref());
+    !genesis.governance.proposers.is_empty() || actions.any(|action| action.controls.approvals.needed > 0)
+}
+
+/// Returns whether the configuration names the source of lineage events, in which hazards are found.
+fn reads_lineage(genesis: &Genesis) -> bool {
+    genesis.named_sources().iter().any(|source| source.as_str() == quorate_monitor::LINEAGE_SOURCE)
 }

@@ -29,7 +29,7 @@ use quorate_documents::{
 };
 use quorate_explain::problems::ProblemKind;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Shard, TargetId, UnixMillis};
+use quorate_types::{Envelope, Shard, TargetId, UnixMillis};
 
 /// The time limit of one question to the replicas.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -192,22 +192,25 @@ impl View {
             return view;
         }
         let cluster = responding.cluster(QUERY_TIMEOUT);
-        // The key identifies the epoch, the policies and the set of targets on which the replicas agree.
-        let key = view.agreement.as_ref().and_then(|agreement| agreement.configuration);
-        let known_key = view.configuration.as_ref().map(|(key, _)| *key);
-        if let Some(key) = key
-            && Some(key) != known_key
-            && let Some(genesis) = fetch_genesis(&cluster, key).await
-        {
-            view.configuration = Some((key, Arc::new(genesis)));
-        }
-        view.proposals = cluster.fetch_proposals().await.ok().map(|page| {
-            page.proposals
-                .into_iter()
-                .filter(|status| status.proposal.is_open() || status.proposal.holds_target())
-                .collect()
-        });
+        view.refresh_configuration(&cluster).await;
+        view.proposals = fetch_current_proposals(&cluster).await;
         view
+    }
+
+    /// Fetches the configuration if the replicas agree on another than the stored one. That one stays if the
+    /// request fails.
+    async fn refresh_configuration(&mut self, cluster: &ClusterConnection) {
+        // The key identifies the epoch, the policies and the set of targets.
+        let Some(agreed_key) = self.agreement.as_ref().and_then(|agreement| agreement.configuration) else {
+            return;
+        };
+        let is_up_to_date = self.configuration.as_ref().is_some_and(|(key, _)| *key == agreed_key);
+        if is_up_to_date {
+            return;
+        }
+        if let Some(genesis) = fetch_genesis(cluster, agreed_key).await {
+            self.configuration = Some((agreed_key, Arc::new(genesis)));
+        }
     }
 
     /// Returns a link to the replicas that sent their status, so that a page does not wait for one that is down.
@@ -242,6 +245,13 @@ impl View {
     }
 }
 
+/// Fetches the proposals that are open, or that still hold their target.
+async fn fetch_current_proposals(cluster: &ClusterConnection) -> Option<Vec<ProposalStatus>> {
+    let mut proposals = cluster.fetch_proposals().await.ok()?.proposals;
+    proposals.retain(|status| status.proposal.is_open() || status.proposal.holds_target());
+    Some(proposals)
+}
+
 /// Fetches the policies that `key` identifies, with the current members of their patterns.
 async fn fetch_genesis(cluster: &ClusterConnection, key: ConfigurationKey) -> Option<Genesis> {
     let served = cluster
@@ -259,7 +269,19 @@ impl Link {
     async fn fetch_heads(&self) -> Option<VerifiedHeads> {
         let ask = |replica: ReplicaClient| async move { replica.fetch_heads().await.map_err(NoAnswer::new) };
         let answers = self.replicas.gather(ask).await;
-        let mut envelopes = Vec::from_iter(answers.into_iter().filter_map(|(_, heads)| heads.ok()).flatten());
+        let envelopes = Vec::from_iter(answers.into_iter().filter_map(|(_, heads)| heads.ok()).flatten());
+        let newest = self.newest_valid_heads(envelopes);
+        // The heads as a whole are only as recent as that of the slowest shard.
+        let oldest = newest.values().min_by_key(|head| head.document().time)?;
+        let entries = newest.values().flat_map(|head| &head.document().targets);
+        Some(VerifiedHeads {
+            time: oldest.document().time,
+            entries: entries.map(|entry| (entry.target.clone(), entry.clone())).collect(),
+        })
+    }
+
+    /// Returns the newest head of each shard among those `envelopes` that have a valid certificate.
+    fn newest_valid_heads(&self, mut envelopes: Vec<Envelope>) -> BTreeMap<Shard, Certified<Head>> {
         let mut newest: BTreeMap<Shard, Certified<Head>> = BTreeMap::new();
         while let Some(envelope) = envelopes.pop() {
             // Most replicas send the same heads, which need to be verified only once.
@@ -275,12 +297,7 @@ impl Link {
                 newest.insert(head.document().shard, head);
             }
         }
-        let oldest = newest.values().min_by_key(|head| head.document().time)?;
-        let entries = newest.values().flat_map(|head| &head.document().targets);
-        Some(VerifiedHeads {
-            time: oldest.document().time,
-            entries: entries.map(|entry| (entry.target.clone(), entry.clone())).collect(),
-        })
+        newest
     }
 }
 

@@ -17,6 +17,7 @@ use axum::{
 use maud::{Markup, html};
 use serde::Deserialize;
 use std::{sync::Arc, time::Duration};
+use tokio::task::JoinHandle;
 
 use self::offers::{Offer, Subject};
 use super::{
@@ -128,9 +129,23 @@ async fn check_and_sign(
         .map_err(|why| show_form_again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
 
     let session = OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer);
+    let submitted = submit_in_background(context, session, request);
+
+    let result = submitted.await.map_err(|error| unconfirmed_page(&error.to_string()))?;
+    let event = result.map_err(|error| failure_page(&error))?;
+    context.console.source.record_action();
+    Ok(result_page(&offer, choice.done, &event))
+}
+
+/// Submits the request in its own task, so that it completes and is reported on the terminal even if the
+/// browser disconnects.
+fn submit_in_background(
+    context: &Context,
+    session: OperatorSession,
+    request: OperatorAction,
+) -> JoinHandle<Result<RequestCommittedEvent, ClientError>> {
     let console = Arc::clone(&context.console);
-    // In its own task, the request completes and is reported on the terminal even if the browser disconnects.
-    let submitted = tokio::spawn(async move {
+    tokio::spawn(async move {
         let result = session.submit(request).await;
         match &result {
             Ok(event) => (console.on_commit)(event),
@@ -140,29 +155,27 @@ async fn check_and_sign(
             }
         }
         result
-    });
+    })
+}
 
-    let unconfirmed = |why: String| {
-        Box::new(Page::error(
-            StatusCode::BAD_GATEWAY,
-            "The request is not confirmed",
-            &format!("{UNKNOWN_OUTCOME}\n\n{why}"),
-        ))
-    };
-    match submitted.await.map_err(|error| unconfirmed(error.to_string()))? {
-        Ok(event) => {
-            context.console.source.record_action();
-            Ok(result_page(&offer, choice.done, &event))
-        }
-        Err(error) if error.kind() == ErrorKind::Refused => {
-            Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &error.describe())))
-        }
-        Err(error @ ClientError::NotStopped(..)) => {
-            Err(Box::new(Page::error(StatusCode::BAD_GATEWAY, "Not stopped", &error.describe())))
-        }
-        // After any other error, the request may still be committed.
-        Err(error) => Err(unconfirmed(error.describe())),
+/// Returns the page for a request that was submitted and failed.
+fn failure_page(error: &ClientError) -> Box<Page> {
+    if error.kind() == ErrorKind::Refused {
+        Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &error.describe()))
+    } else if matches!(error, ClientError::NotStopped(..)) {
+        Box::new(Page::error(StatusCode::BAD_GATEWAY, "Not stopped", &error.describe()))
+    } else {
+        unconfirmed_page(&error.describe())
     }
+}
+
+/// Returns the page for a request whose outcome is unknown, and which may still be committed.
+fn unconfirmed_page(why: &str) -> Box<Page> {
+    Box::new(Page::error(
+        StatusCode::BAD_GATEWAY,
+        "The request is not confirmed",
+        &format!("{UNKNOWN_OUTCOME}\n\n{why}"),
+    ))
 }
 
 #[derive(Debug, thiserror::Error)]

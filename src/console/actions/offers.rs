@@ -13,13 +13,14 @@ use crate::{
     pages::plan::{SignerNames, plan_cards},
     parts::{address, card, empty, named_link, notice},
 };
-use quorate_api::on_call::ReviewItem;
+use quorate_api::{on_call::ReviewItem, status::PolicySignatureStatus};
 use quorate_client::{
     AwaitingPlan, ClusterConnection,
     operator::{has_signed, resume_request},
     policy_change::PolicyChange,
     text::{ApprovalProgress, mode_name},
 };
+use quorate_documents::root::Operator;
 use quorate_explain::text::{describe_stop_details, format_count};
 use quorate_html::{Tone, date};
 use quorate_knowledge::{
@@ -185,7 +186,7 @@ async fn resume(
         } } }
         p.muted { "You can lift your own stops, and all stops of your owner's targets. The next plan is then applied." }
     };
-    let choice = |me: &quorate_documents::root::Operator| Choice {
+    let choice = |me: &Operator| Choice {
         label: "Resume",
         done: "The resume is committed",
         tone: Tone::Active,
@@ -294,15 +295,7 @@ async fn policy_change(
     };
     let signatures = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("policy change"))?;
     let change = PolicyChange::fetch_pending(cluster, digest).await?;
-    let class_of_line = |line: &str| match line.chars().next() {
-        Some('+') => Some("good"),
-        Some('-') => Some("bad"),
-        Some('~') => Some("warning"),
-        Some(_) | None => None,
-    };
-    let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
-    let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
-    let diff = html! { pre { @for line in text.lines() { span class=[class_of_line(line)] { (line) } } } };
+    let diff = colored_diff(&change);
     let signature_list = html! { ul.list { @for signature in &signatures { li { (signature.operator) " for " (signature.owner) ", valid until " (date(signature.until_ms)) } } } };
     let warning = change.warning_on_enabled_proposers(cluster).await?;
     let content = html! {
@@ -311,29 +304,47 @@ async fn policy_change(
         (card("Signatures", &confirmed(), &signature_list))
     };
 
-    let choice = context.operator().and_then(|me| {
-        let have_i_signed = signatures.iter().any(|signature| signature.operator == me.name);
-        // Each owner counts once, so a colleague's signature is enough.
-        let has_my_owner_signed = signatures.iter().any(|signature| signature.owner == me.owner);
-        if have_i_signed {
-            Some(Choice {
-                label: "Withdraw my signature",
-                done: "Your signature is withdrawn",
-                tone: Tone::Quiet,
-                request: OperatorAction::WithdrawPolicies {},
-            })
-        } else if change.needs_owner(&me.owner) && !has_my_owner_signed {
-            Some(Choice::sign(change.build_request()))
-        } else {
-            None
-        }
-    });
+    let choice = context.operator().and_then(|me| policy_change_choice(me, &change, &signatures));
     Ok(Offer {
         title: format!("Policy change {:.12}", digest.to_string()),
         content,
         choices: Vec::from_iter(choice),
         back: "review".to_owned(),
     })
+}
+
+/// Returns what the operator `me` can do with a change that has these signatures: withdraw, sign, or nothing.
+fn policy_change_choice(
+    me: &Operator,
+    change: &PolicyChange,
+    signatures: &[PolicySignatureStatus],
+) -> Option<Choice> {
+    let have_i_signed = signatures.iter().any(|signature| signature.operator == me.name);
+    if have_i_signed {
+        return Some(Choice {
+            label: "Withdraw my signature",
+            done: "Your signature is withdrawn",
+            tone: Tone::Quiet,
+            request: OperatorAction::WithdrawPolicies {},
+        });
+    }
+    // Each owner counts once, so a colleague's signature is enough.
+    let has_my_owner_signed = signatures.iter().any(|signature| signature.owner == me.owner);
+    let needs_my_signature = change.needs_owner(&me.owner) && !has_my_owner_signed;
+    needs_my_signature.then(|| Choice::sign(change.build_request()))
+}
+
+/// Renders the differences and the coverage report of a change, with a colour for each kind of line.
+fn colored_diff(change: &PolicyChange) -> Markup {
+    let class_of_line = |line: &str| match line.chars().next() {
+        Some('+') => Some("good"),
+        Some('-') => Some("bad"),
+        Some('~') => Some("warning"),
+        Some(_) | None => None,
+    };
+    let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
+    let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
+    html! { pre { @for line in text.lines() { span class=[class_of_line(line)] { (line) } } } }
 }
 
 /// Builds the confirmation page for the open motion (a vote of operators) with this digest. It has no button

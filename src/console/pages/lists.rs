@@ -16,6 +16,7 @@ use crate::{
 use quorate_api::{charts::CurrentReadings, routes, status::TargetStatus};
 use quorate_client::{ReplicaClient, answers::fetch_page, health::firing_policies};
 use quorate_documents::{
+    genesis::Genesis,
     head::Mode,
     policy::{Policy, PolicyMode, split_instance_name},
 };
@@ -105,17 +106,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         let readings_by_target = group_readings_by_target(&loaded.genesis.policies, &readings);
 
         let is_shown = |row: &&TargetStatus| {
-            let passes_filter = match query.show.as_str() {
-                "attention" => {
-                    let (tone, _) = states.of_target(row);
-                    // Tones are ordered from the most to the least urgent.
-                    tone <= Tone::Warning
-                }
-                "stopped" => !row.stopped_by.is_empty(),
-                "waiting" => row.awaits.is_some(),
-                _ => true,
-            };
-            passes_filter && query.matches(&[row.target.as_str(), &row.owner])
+            states.passes_target_filter(row, &query.show) && query.matches(&[row.target.as_str(), &row.owner])
         };
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
         rows.sort_by_cached_key(|row| {
@@ -222,24 +213,37 @@ impl<'a> States<'a> {
         // Sort the most urgent last, because a later entry in the maps replaces an earlier one.
         problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.kind)));
 
-        // A problem of a policy that pages people is also shown on that policy's target.
-        let genesis = loaded.genesis;
-        let mut pages = BTreeMap::new();
-        for problem in &problems {
-            if problem.severity == Severity::Page
-                && let Subject::Policy(name) = &problem.subject
-                && let Some(index) = genesis.policy_index(name)
-                && let Some(action) = &genesis.policies[index].action
-            {
-                pages.insert(&action.target, *problem);
-            }
-        }
+        let pages = paging_problems_by_target(loaded.genesis, &problems);
         Self {
             loaded,
             pages,
             firing: firing_policies(status).collect(),
             learning: learning.map(|blocked| blocked.policy.as_str()).collect(),
             problems: problems.into_iter().map(|problem| (&problem.subject, problem)).collect(),
+        }
+    }
+
+    /// Returns whether the list of targets shows this one under `filter`. An unknown filter shows all.
+    fn passes_target_filter(&self, row: &TargetStatus, filter: &str) -> bool {
+        match filter {
+            "attention" => {
+                let (tone, _) = self.of_target(row);
+                // Tones are ordered from the most to the least urgent.
+                tone <= Tone::Warning
+            }
+            "stopped" => !row.stopped_by.is_empty(),
+            "waiting" => row.awaits.is_some(),
+            _ => true,
+        }
+    }
+
+    /// Returns whether the list of policies shows this one under `filter`. An unknown filter shows all.
+    fn passes_policy_filter(&self, policy: &Policy, filter: &str) -> bool {
+        match filter {
+            "firing" => self.firing.contains(policy.name.as_str()),
+            "blocked" => self.blocked(policy).is_some(),
+            "shadow" => self.mode(policy) == "shadow",
+            _ => true,
         }
     }
 
@@ -295,6 +299,25 @@ impl<'a> States<'a> {
     }
 }
 
+/// Returns the problems of policies that page people, by the target of each policy, on which they are shown
+/// too. If a target has several, the last in `problems` is kept.
+fn paging_problems_by_target<'a>(
+    genesis: &'a Genesis,
+    problems: &[&'a Problem],
+) -> BTreeMap<&'a TargetId, &'a Problem> {
+    let mut by_target = BTreeMap::new();
+    for problem in problems {
+        if problem.severity == Severity::Page
+            && let Subject::Policy(name) = &problem.subject
+            && let Some(index) = genesis.policy_index(name)
+            && let Some(action) = &genesis.policies[index].action
+        {
+            by_target.insert(&action.target, *problem);
+        }
+    }
+    by_target
+}
+
 /// Serves the list of policies, filtered by the query. Firing policies come first, then the most urgent.
 pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
     let readings = fetch_readings(&context).await;
@@ -303,12 +326,7 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         let loaded = context.loaded()?;
         let states = States::new(loaded);
         let is_shown = |policy: &&Policy| {
-            let passes_filter = match query.show.as_str() {
-                "firing" => states.firing.contains(policy.name.as_str()),
-                "blocked" => states.blocked(policy).is_some(),
-                "shadow" => states.mode(policy) == "shadow",
-                _ => true,
-            };
+            let passes_filter = states.passes_policy_filter(policy, &query.show);
             let target = policy.action.as_ref().map_or("", |action| action.target.as_str());
             passes_filter && query.matches(&[&policy.name, target, &policy.indicator.selector.name])
         };

@@ -45,26 +45,17 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
     } else {
         stale_head(loaded)
     };
-    let (tone, headline) = match (view.health.level, view.health.severity()) {
-        _ if stale.is_some() => (Tone::Bad, "nothing has been certified recently, so agents apply nothing"),
-        (ServiceLevel::Holding | ServiceLevel::Blind, _) => (Tone::Bad, view.health.headline()),
-        (ServiceLevel::Full | ServiceLevel::Degraded, severity) => {
-            (severity.map_or(Tone::Good, tone_of), view.health.headline())
-        }
+    let (tone, headline) = if stale.is_some() {
+        (Tone::Bad, "nothing has been certified recently, so agents apply nothing")
+    } else {
+        (tone_of_health(&view.health), view.health.headline())
     };
     // What waits for operators has its own section.
     let mut problems = summarize(stale.iter().chain(view.health.iter()), view.fetched_ms);
     problems.retain(|line| line.cause().kind != ProblemKind::AwaitingReview);
 
     let history = History::fetch(context, &[], MAX_ENTRIES).await;
-    let mut waiting = items_to_review(loaded, context.operator());
-    let listed_count = waiting.len().min(MAX_LISTED);
-    describe_changes(context, loaded, &mut waiting[..listed_count]).await;
-    let review_title = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
-    let to_review = html! {
-        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..listed_count])) }
-        @if waiting.len() > MAX_LISTED { p { a href="review" { "All " (waiting.len()) " items" } } }
-    };
+    let review = review_card(context, loaded).await;
     let activity = history.as_ref().map(|history| {
         history.table(MAX_ENTRIES, "Nothing has happened yet. Findings and plans will appear here.")
     });
@@ -84,11 +75,31 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
         (tiles(context, loaded))
         div.columns {
             (card("Problems", &resume_button, &problem_list(context, &view.health, &problems)))
-            @if context.uses("review") { (card(review_title, &html! {}, &to_review)) }
+            @if context.uses("review") { (review) }
         }
         (card("Recent activity", &html! {}, &or_failure(activity)))
     };
     Ok(Page::new(if tone == Tone::Good { "Overview" } else { "(!) Overview" }, content))
+}
+
+/// Returns the card with the first items that wait for a signature.
+async fn review_card(context: &Context, loaded: Loaded<'_>) -> Markup {
+    let mut waiting = items_to_review(loaded, context.operator());
+    let listed_count = waiting.len().min(MAX_LISTED);
+    describe_changes(context, loaded, &mut waiting[..listed_count]).await;
+    let review_title = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
+    let to_review = html! {
+        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..listed_count])) }
+        @if waiting.len() > MAX_LISTED { p { a href="review" { "All " (waiting.len()) " items" } } }
+    };
+    card(review_title, &html! {}, &to_review)
+}
+
+fn tone_of_health(health: &Health) -> Tone {
+    match health.level {
+        ServiceLevel::Holding | ServiceLevel::Blind => Tone::Bad,
+        ServiceLevel::Full | ServiceLevel::Degraded => health.severity().map_or(Tone::Good, tone_of),
+    }
 }
 
 /// Returns a problem if no quorum has signed a head recently. Heads are verified, so faulty replicas cannot

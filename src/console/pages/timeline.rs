@@ -93,22 +93,14 @@ pub(super) async fn timeline(
     let Ok(loaded) = context.loaded() else { return html! {} };
     let step_ms = chart_step_ms(span, loaded.genesis.parameters.window);
     let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
-    // The start is rounded down to a whole step, so that every request gives the same points.
-    let steps_since_1970 = end.minus(span.length()).as_millis() / step_ms;
-    let period = UnixMillis::new(steps_since_1970 * step_ms)..end;
+    let period = round_down_to_step(end.minus(span.length()), step_ms)..end;
 
     let subject = match row {
         Some(row) => ("target", row.target.to_string()),
         None => ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
     };
     let filter = [subject, ("since", period.start.as_millis().to_string())];
-    let readings = async {
-        let mut panels = Vec::new();
-        for policy in policies.iter().take(MAX_POLICIES) {
-            panels.push(reading_panel(context, policy, &period, step_ms).await);
-        }
-        panels
-    };
+    let readings = reading_panels(context, policies, &period, step_ms);
     // One more entry is requested to detect older ones, and all must fit in one response.
     let max_entries = MAX_ITEMS_PER_PAGE - 1;
     let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, max_entries));
@@ -130,18 +122,41 @@ pub(super) async fn timeline(
             plot: Plot::States(states(&entries, row, is_known_from_start.then_some(start), end)),
         });
     }
-    // Findings are marked only for the policies of this page.
-    let is_shown = |entry: &&&HistoryEntry| {
-        entry.kind != HistoryKind::Finding
-            || policies.iter().any(|policy| entry.policies.contains(&policy.name))
-    };
-    let marks = entries.iter().filter(is_shown).filter_map(|entry| mark(entry)).collect();
+    let marks = marks_for(policies, &entries);
     html! {
         @if let Some(failure) = failure { (failure) }
         (Chart { period: start..end, panels, marks }.render())
         @if has_more { p.muted { "Only the newest events of this period are marked." } }
         @if policies.len() > MAX_POLICIES { p.muted { "The other policies of this target have charts on their own pages." } }
     }
+}
+
+/// Fetches a panel of readings for each of the first [`MAX_POLICIES`] policies.
+async fn reading_panels(
+    context: &Context,
+    policies: &[&Policy],
+    period: &Range<UnixMillis>,
+    step_ms: u64,
+) -> Vec<Result<Panel, ClientError>> {
+    let mut panels = Vec::new();
+    for policy in policies.iter().take(MAX_POLICIES) {
+        panels.push(reading_panel(context, policy, period, step_ms).await);
+    }
+    panels
+}
+
+/// Returns the chart's marks for the history `entries`. Findings of other policies than these get none.
+fn marks_for(policies: &[&Policy], entries: &[&HistoryEntry]) -> Vec<Mark> {
+    let is_foreign_finding = |entry: &HistoryEntry| {
+        entry.kind == HistoryKind::Finding
+            && !policies.iter().any(|policy| entry.policies.contains(&policy.name))
+    };
+    entries.iter().filter(|entry| !is_foreign_finding(entry)).filter_map(|entry| mark(entry)).collect()
+}
+
+/// Rounds the start of a chart down to a whole step, so that every request gives the same points.
+fn round_down_to_step(start: UnixMillis, step_ms: u64) -> UnixMillis {
+    UnixMillis::new(start.as_millis() / step_ms * step_ms)
 }
 
 /// Returns where the time axis starts. A young cluster has less to show than the whole period.
@@ -247,13 +262,8 @@ fn agreed_thresholds<'a>(
     // What is compared: the indicator, and the values at which the symptom starts and ends.
     let content =
         |condition: &'a ThresholdPeriod| (&condition.indicator, condition.starts_at, condition.ends_at);
-    let times = pages
-        .iter()
-        .flat_map(periods)
-        .flat_map(|condition| [condition.since_ms, condition.until_ms.unwrap_or(end)]);
+    let boundaries = threshold_boundaries(pages, end);
     let mut agreed: Vec<(Range<UnixMillis>, &ThresholdPeriod)> = Vec::new();
-    // No replica's condition changes between two consecutive boundaries.
-    let boundaries = Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end))));
     for &[from, until] in boundaries.array_windows() {
         let covers = |condition: &&ThresholdPeriod| {
             (condition.since_ms..condition.until_ms.unwrap_or(end)).contains(&from)
@@ -274,6 +284,18 @@ fn agreed_thresholds<'a>(
     agreed
 }
 
+/// Returns the times up to `end` at which any replica's threshold period starts or ends, in order.
+fn threshold_boundaries(pages: &[&ReadingsPage], end: UnixMillis) -> Vec<UnixMillis> {
+    let mut boundaries = BTreeSet::new();
+    for page in pages {
+        for period in page.thresholds.iter().take(MAX_THRESHOLDS) {
+            boundaries.insert(period.since_ms.min(end));
+            boundaries.insert(period.until_ms.unwrap_or(end).min(end));
+        }
+    }
+    Vec::from_iter(boundaries)
+}
+
 /// Returns the states that an agent reported, each with the time from which it applies. The state before the
 /// first change is included only if `known_from` gives its start.
 fn states(
@@ -282,35 +304,32 @@ fn states(
     known_from: Option<UnixMillis>,
     end: UnixMillis,
 ) -> Vec<(UnixMillis, DesiredState)> {
-    // `states` is the target's state before and after an entry. Entries from earlier releases lack it. Unless
-    // such an entry is a refusal, it may still be a change, and the state before it is then unknown.
-    let may_change = |entry: &&&HistoryEntry| {
-        matches!(entry.kind, HistoryKind::Receipt | HistoryKind::ManualChange)
-            && (entry.states.is_some() || entry.outcome.as_deref() != Some("refused"))
+    let changes = Vec::from_iter(entries.iter().filter(|entry| may_change_state(entry)));
+    let Some(first_change) = changes.first() else {
+        // Nothing changed, so the current state is the only one.
+        let Some(state) = row.state else { return Vec::new() };
+        return known_from.into_iter().chain([end]).map(|at| (at, state)).collect();
     };
-    let changes = Vec::from_iter(entries.iter().filter(may_change));
-    let initial = match changes.first() {
-        Some(entry) => entry.states.map(|(before, _)| before),
-        None => row.state,
-    };
+
     let mut states = Vec::new();
     if let Some(start) = known_from
-        && let Some(state) = initial
+        && let Some((before, _)) = first_change.states
     {
-        states.push((start, state));
+        states.push((start, before));
     }
     for entry in &changes {
         if let Some((_, after)) = entry.states {
             states.push((entry.time_ms, after));
         }
     }
-    // Without any change, at least the current state is known.
-    if changes.is_empty()
-        && let Some(state) = row.state
-    {
-        states.push((end, state));
-    }
     states
+}
+
+/// Returns whether the target's state may have changed with this entry. Entries from earlier releases do not
+/// record the states before and after, so only a refusal among those is certainly no change.
+fn may_change_state(entry: &HistoryEntry) -> bool {
+    let is_old_refusal = entry.states.is_none() && entry.outcome.as_deref() == Some("refused");
+    matches!(entry.kind, HistoryKind::Receipt | HistoryKind::ManualChange) && !is_old_refusal
 }
 
 /// Returns the chart's mark for a history entry, if its kind of event is marked.
