@@ -110,19 +110,7 @@ impl Chart {
     #[must_use]
     pub fn render(&self) -> Markup {
         let axis = TimeAxis::new(self.period.clone());
-        // Marks of one kind that would overlap are drawn once.
-        let mut taken = BTreeSet::new();
-        let mut marks = Vec::new();
-        for mark in &self.marks {
-            let is_in_period = (self.period.start..=self.period.end).contains(&mark.at);
-            if !is_in_period {
-                continue;
-            }
-            let is_position_free = taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS)));
-            if is_position_free {
-                marks.push(mark);
-            }
-        }
+        let marks = self.visible_marks(&axis);
         // Many lines across the plots would hide the data.
         let lined_marks = if marks.len() <= MAX_MARK_LINES { &marks[..] } else { &[] };
         let mark_lines = html! {
@@ -144,6 +132,24 @@ impl Chart {
                 (self.legend(&marks))
             }
         }
+    }
+
+    /// Returns the marks within the period. Of several of one kind that would overlap, only the first is
+    /// kept.
+    fn visible_marks(&self, axis: &TimeAxis) -> Vec<&Mark> {
+        let mut taken = BTreeSet::new();
+        let mut marks = Vec::new();
+        for mark in &self.marks {
+            let is_in_period = (self.period.start..=self.period.end).contains(&mark.at);
+            if !is_in_period {
+                continue;
+            }
+            let is_position_free = taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS)));
+            if is_position_free {
+                marks.push(mark);
+            }
+        }
+        marks
     }
 
     /// Returns the legend, with a key only for what the chart shows.

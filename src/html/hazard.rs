@@ -51,16 +51,7 @@ fn timeline(hazard: &Hazard) -> Markup {
             }
         }
     };
-    // A run's line spans its first and its last action, which shows where the runs overlap.
-    let is_running = |run: usize, row: usize| {
-        let count_actions =
-            |entries: &[TimelineEntry]| entries.iter().filter(|entry| entry.run == run).count();
-        let actions_so_far = count_actions(&hazard.timeline[..=row]);
-        let has_started = actions_so_far > 0;
-        // A run with a single action has not reported its end.
-        let has_ended = actions_so_far > 1 && count_actions(&hazard.timeline[row..]) == 0;
-        has_started && !has_ended
-    };
+
     let has_columns = hazard.runs.len() <= MAX_COLUMNS;
     html! {
         @if !has_columns { @for index in 0..hazard.runs.len() { p { (run_heading(index)) } } }
@@ -77,7 +68,7 @@ fn timeline(hazard: &Hazard) -> Markup {
                 td.number { (elapsed(entry.at_ms)) }
                 @if has_columns {
                     @for index in 0..hazard.runs.len() {
-                        td.run.running[is_running(index, row)].acts[index == entry.run] {
+                        td.run.running[is_running(&hazard.timeline, index, row)].acts[index == entry.run] {
                             @if index == entry.run { (entry.what) }
                         }
                     }
@@ -86,5 +77,17 @@ fn timeline(hazard: &Hazard) -> Markup {
                 }
             } } }
         } }
+    }
+}
+
+/// Returns whether `run` is active at this `row` of the timeline, which is from its first to its last action.
+/// The table draws a line through those rows, to show where the runs overlap.
+fn is_running(timeline: &[TimelineEntry], run: usize, row: usize) -> bool {
+    let count_actions = |entries: &[TimelineEntry]| entries.iter().filter(|entry| entry.run == run).count();
+    match count_actions(&timeline[..=row]) {
+        0 => false,
+        // If this stays the run's only action, it has not reported its end, and counts as still running.
+        1 => true,
+        _ => count_actions(&timeline[row..]) > 0,
     }
 }
