@@ -100,31 +100,14 @@ pub async fn back_up(
         return Err(TeamError::NoState);
     }
 
-    // /tmp is often in memory. A container may have no writable directory but the replica's.
-    let temporary =
-        env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or_else(|| "/var/tmp".into());
-    let staging = Staging::temporary(temporary.as_ref()).or_else(|_| Staging::temporary(&config.data_dir))?;
+    let staging = temporary_staging(&config)?;
     let copy = &staging.directory;
     let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
     copy_identity(&config, &config_file, copy)?;
 
-    // A copy is unusable if the running replica deletes a segment or ends its epoch meanwhile.
-    let mut retries = 0;
-    let (time, replicas) = loop {
-        let time = wall_clock();
-        match copy_state(&config, copy) {
-            Ok(replicas) => break (time, replicas),
-            Err(error) if retries == MAX_COPY_RETRIES => return Err(error),
-            Err(_) => retries += 1,
-        }
-    };
+    let (time, replicas) = copy_state_with_retries(&config, copy)?;
     if let Some(team) = &team {
-        // The database is already dumped, and the other files only describe the running system.
-        let is_wanted = |name: &str| {
-            ![POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK, LOST_AND_FOUND].contains(&name)
-                && !copy.join(name).exists()
-        };
-        copy_files(team.path(), &is_wanted, copy.path()).map_err(at(team.path()))?;
+        copy_remaining_team_files(team, copy)?;
     }
 
     let config_directory = std::path::absolute(&config_file).map_err(at(&config_file))?.with_file_name("");
@@ -132,15 +115,51 @@ pub async fn back_up(
     let has_owner_key = copy.join(OWNER_KEY).exists();
     let WrittenArchive { is_verified, is_private } = match archive {
         Some(archive) => write_archive(copy.path(), time, archive)?,
-        None => {
-            let mut output = io::stdout().lock();
-            let written = pack(copy.path(), time, &mut output).and_then(|()| output.flush());
-            written.map_err(|source| TeamError::NotWritten { path: "standard output".into(), source })?;
-            // The receiver of the stream is responsible for it, so there is nothing to warn about.
-            WrittenArchive { is_verified: true, is_private: true }
-        }
+        None => write_to_stdout(copy.path(), time)?,
     };
     Ok(Backup { at: time, has_database, replicas, has_owner_key, outside, is_verified, is_private })
+}
+
+/// Packs the directory `copy` into an archive on standard output.
+fn write_to_stdout(copy: &Path, time: UnixMillis) -> Result<WrittenArchive, TeamError> {
+    let mut output = io::stdout().lock();
+    let written = pack(copy, time, &mut output).and_then(|()| output.flush());
+    written.map_err(|source| TeamError::NotWritten { path: "standard output".into(), source })?;
+    // The receiver of the stream is responsible for it, so there is nothing to warn about.
+    Ok(WrittenArchive { is_verified: true, is_private: true })
+}
+
+/// Copies the team's files that `copy` does not have yet.
+fn copy_remaining_team_files(team: &TeamDirectory, copy: &TeamDirectory) -> Result<(), TeamError> {
+    // The database is already dumped, and the other files only describe the running system.
+    let excluded = [POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK, LOST_AND_FOUND];
+    let is_wanted = |name: &str| !excluded.contains(&name) && !copy.join(name).exists();
+    copy_files(team.path(), &is_wanted, copy.path()).map_err(at(team.path()))
+}
+
+/// Copies the replica's state, and returns the time of the copy and the size of the committee. It retries,
+/// because a copy is unusable if the running replica deletes a segment or ends its epoch meanwhile.
+fn copy_state_with_retries(
+    config: &ReplicaConfig,
+    copy: &TeamDirectory,
+) -> Result<(UnixMillis, usize), TeamError> {
+    let mut retries = 0;
+    loop {
+        let time = wall_clock();
+        match copy_state(config, copy) {
+            Ok(replicas) => return Ok((time, replicas)),
+            Err(error) if retries == MAX_COPY_RETRIES => return Err(error),
+            Err(_) => retries += 1,
+        }
+    }
+}
+
+/// Creates the temporary directory in `$TMPDIR` or /var/tmp, because /tmp is often in memory. The fallback is
+/// the replica's data directory, which may be the only writable one in a container.
+fn temporary_staging(config: &ReplicaConfig) -> Result<Staging, TeamError> {
+    let temporary =
+        env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or_else(|| "/var/tmp".into());
+    Staging::temporary(temporary.as_ref()).or_else(|_| Staging::temporary(&config.data_dir))
 }
 
 /// Checks that the archive is a new file, in an existing directory outside the team's.

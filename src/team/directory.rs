@@ -171,16 +171,7 @@ impl Staging {
     /// Creates the directory in which `destination` is prepared. Fails unless `destination` is missing or
     /// empty.
     pub(crate) fn new(destination: &Path) -> Result<Self, TeamError> {
-        // A fresh mount point has `lost+found`, and still counts as empty.
-        let mut entries = fs::read_dir(destination).into_iter().flatten().flatten().map(|entry| entry.path());
-        let first_entry = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
-        let is_empty = destination.is_dir() && first_entry.is_none();
-        if destination.exists() && !is_empty {
-            // If a killed command has left its staging directory, name that in the error.
-            let unfinished =
-                first_entry.filter(|path| path.extension().is_some_and(|kind| kind == "partial"));
-            return Err(TeamError::Exists(unfinished.unwrap_or_else(|| destination.to_owned())));
-        }
+        let is_empty = exists_and_is_empty(destination)?;
 
         let name = format!("{}.partial", std::process::id());
         // An existing directory is kept, because it may be a mount point or a link, or have a read-only parent.
@@ -228,6 +219,21 @@ impl Staging {
         };
         publish().map_err(at(&self.destination))
     }
+}
+
+/// Returns true if `destination` is an empty directory, and false if it is missing. Anything else is an
+/// error.
+fn exists_and_is_empty(destination: &Path) -> Result<bool, TeamError> {
+    // A fresh mount point has `lost+found`, and still counts as empty.
+    let mut entries = fs::read_dir(destination).into_iter().flatten().flatten().map(|entry| entry.path());
+    let first_entry = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
+    let is_empty = destination.is_dir() && first_entry.is_none();
+    if destination.exists() && !is_empty {
+        // If a killed command has left its staging directory, name that in the error.
+        let unfinished = first_entry.filter(|path| path.extension().is_some_and(|kind| kind == "partial"));
+        return Err(TeamError::Exists(unfinished.unwrap_or_else(|| destination.to_owned())));
+    }
+    Ok(is_empty)
 }
 
 impl Drop for Staging {

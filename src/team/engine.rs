@@ -12,6 +12,7 @@ use quorate_documents::{
     genesis::Genesis,
     pattern::{Pattern, base_of, object_target_id},
     plan::DesiredState,
+    policy::Target,
 };
 use quorate_engines::discovery::{EngineKind, Permission};
 use quorate_types::TargetId;
@@ -40,17 +41,20 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
                 DiscoveredState::Slots(slots) => DesiredState::Slots { slots },
                 DiscoveredState::Unfit(_) | DiscoveredState::Contested(_) => return None,
             };
-            // Keep only objects that belong to this pattern, are no targets yet, and fit the templates.
-            pattern.member(name, state).ok().filter(|member| {
-                genesis.covering_pattern(&member.id) == Some(pattern)
-                    && genesis.target(&member.id).is_none()
-                    && genesis.check_fits_templates(member).is_ok()
-            })
+            let member = pattern.member(name, state).ok()?;
+            can_join(&member, pattern, genesis).then_some(member)
         });
         targets.extend(members.take(pattern.max_members as usize));
     }
     // If the members do not form a valid configuration, continue without them.
     Ok(genesis.with_targets(targets).unwrap_or_else(|_| genesis.clone()))
+}
+
+/// Returns whether `member` belongs to this pattern, is no target yet, and fits the templates.
+fn can_join(member: &Target, pattern: &Pattern, genesis: &Genesis) -> bool {
+    genesis.covering_pattern(&member.id) == Some(pattern)
+        && genesis.target(&member.id).is_none()
+        && genesis.check_fits_templates(member).is_ok()
 }
 
 /// Returns the names of all objects of the kinds that the patterns cover, or `None` if the agent cannot list some kind.

@@ -30,7 +30,7 @@ use quorate_engines::SecretSource;
 use quorate_pager::StateFile;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
-use quorate_types::{Envelope, Epoch, UnixMillis};
+use quorate_types::{Digest, Envelope, Epoch, UnixMillis};
 
 /// Under another name than that of a new dump, later backups keep it.
 const UNLOADED_DUMP: &str = "unloaded-history.dump";
@@ -66,14 +66,8 @@ pub async fn restore(
     settings: &RestoreSettings,
 ) -> Result<RestoreOutcome, TeamError> {
     let path = &settings.archive;
-    let is_stdin = path.as_os_str() == "-";
-    let archive =
-        if is_stdin { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
-    let archive = archive.map_err(at(path))?;
-    if archive.is_terminal() {
-        return Err(at(path)(io::Error::other("it is a terminal; redirect the archive to standard input")));
-    }
-    let is_pipe = is_stdin || path == Path::new("/dev/stdin") || !path.is_file();
+    let archive = open_archive(path)?;
+    let is_pipe = means_stdin(path) || path == Path::new("/dev/stdin") || !path.is_file();
     let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
     let unpacked = unpack_in_background(archive, copy.path().to_owned()).await;
@@ -108,10 +102,7 @@ pub async fn restore(
     let has_moved = replica.address != archived_address || replica.api != archived.api;
     if has_moved && let Some(address) = replica.address {
         config.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
-        // The earlier roots would send the clients to the lost machine.
-        let root = String::from_utf8_lossy(&membership.root.envelope().to_json()).into_owned();
-        replace_key(copy, PROFILE, "root", root)?;
-        replace_key(copy, AGENT_CONFIG, "root_file", root_file)?;
+        repin_clients(copy, &membership.root, root_file)?;
     }
     copy.write(REPLICA_CONFIG, config.to_string())?;
     for directory in [copy.join(REPLICA_DATA), copy.watch_state()] {
@@ -119,17 +110,9 @@ pub async fn restore(
     }
 
     let is_database_external = config.contains_key("database_url_file");
-    let unloaded = match load_database(copy, is_database_external).await {
-        Ok(()) => None,
-        // With these settings, the replica would not start.
-        Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => return Err(error),
-        // The replica works without its history, so keep the dump and report the error.
-        Err(error) => {
-            fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
-            Some((destination.join(UNLOADED_DUMP), error))
-        }
-    };
+    let unloaded = load_or_keep_dump(copy, is_database_external, destination).await?;
 
+    // Record the roots beside the archive for a later restore. A failure is only reported.
     let roots_json = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = if is_pipe {
         Err(io::Error::other("it is a pipe"))
@@ -138,6 +121,50 @@ pub async fn restore(
     };
     staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
+}
+
+/// Loads the database from its dump. The replica also works without its history, so most errors only keep the
+/// dump. The result is then the path that the dump will have in `destination`, with the error.
+async fn load_or_keep_dump(
+    copy: &TeamDirectory,
+    is_database_external: bool,
+    destination: &TeamDirectory,
+) -> Result<Option<(PathBuf, TeamError)>, TeamError> {
+    match load_database(copy, is_database_external).await {
+        Ok(()) => Ok(None),
+        // With these settings, the replica would not start.
+        Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => Err(error),
+        Err(error) => {
+            fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
+            Ok(Some((destination.join(UNLOADED_DUMP), error)))
+        }
+    }
+}
+
+/// Makes the profile and the agent start from `root`, which is stored in `root_file`. The earlier roots would
+/// send them to the lost machine.
+fn repin_clients(copy: &TeamDirectory, root: &VerifiedRoot, root_file: String) -> Result<(), TeamError> {
+    let root_json = String::from_utf8_lossy(&root.envelope().to_json()).into_owned();
+    replace_key(copy, PROFILE, "root", root_json)?;
+    replace_key(copy, AGENT_CONFIG, "root_file", root_file)
+}
+
+fn means_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Opens the archive at `path`, or standard input for `-`. Refuses a terminal.
+fn open_archive(path: &Path) -> Result<File, TeamError> {
+    let archive = if means_stdin(path) {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    } else {
+        File::open(path)
+    };
+    let archive = archive.map_err(at(path))?;
+    if archive.is_terminal() {
+        return Err(at(path)(io::Error::other("it is a terminal; redirect the archive to standard input")));
+    }
+    Ok(archive)
 }
 
 /// Converts an error in unpacking `archive` into one that names the path at fault.
@@ -239,29 +266,39 @@ fn recover(
     owners: &[Signer],
 ) -> Result<Vec<Envelope>, TeamError> {
     let cluster = member.root.committee().cluster();
-    let epoch_of = |root: &VerifiedRoot| root.committee().epoch();
+
     let mut roots = Vec::new();
     loop {
         let next = close_epoch(member, addresses)?;
-        let later = known
-            .iter()
-            .filter(|(root, _)| root.committee().cluster() == cluster && epoch_of(root) >= next.epoch);
-        // If no root of this epoch or a later one exists yet, sign a new one. Otherwise follow the existing
-        // root, so that no epoch gets two.
-        let Some((existing, file)) = later.min_by_key(|(root, _)| epoch_of(root)) else {
+        let Some((existing, file)) = first_root_from(known, cluster, next.epoch) else {
+            // No earlier restore has reached this epoch, so it gets a new root.
             let signed = sign(&next, &member.root, owners)?;
             member.enter_recovery_epoch(&signed.to_json())?;
             roots.push(signed);
             return Ok(roots);
         };
+        // An earlier restore has signed a root. Follow it, so that no epoch gets two.
         let continues_from_backup =
             existing.root().prev == next.prev && existing.root().recovery == next.recovery;
         if !continues_from_backup {
-            return Err(TeamError::OlderThanRoot { epoch: epoch_of(existing), file: file.clone() });
+            return Err(TeamError::OlderThanRoot { epoch: existing.committee().epoch(), file: file.clone() });
         }
         member.enter_recovery_epoch(&existing.envelope().to_json())?;
         roots.push(existing.envelope().clone());
     }
+}
+
+/// Returns the earliest of the `known` roots of this cluster that is for `epoch` or a later one, with its
+/// file.
+fn first_root_from(
+    known: &[(VerifiedRoot, PathBuf)],
+    cluster: Digest,
+    epoch: Epoch,
+) -> Option<&(VerifiedRoot, PathBuf)> {
+    known
+        .iter()
+        .filter(|(root, _)| root.committee().cluster() == cluster && root.committee().epoch() >= epoch)
+        .min_by_key(|(root, _)| root.committee().epoch())
 }
 
 /// Closes the replica's epoch, and returns the unsigned root that continues from its state. `peer` is the

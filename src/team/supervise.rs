@@ -3,7 +3,14 @@
 //! The watcher and the replica each keep running while the rest fails, because they page. Invariant: no child
 //! outlives this process, because its standard input closes.
 
-use std::{convert::Infallible, env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};
+use std::{
+    convert::Infallible,
+    env,
+    ffi::OsString,
+    path::PathBuf,
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
 use tokio::{
     process::{Child, ChildStdin, Command},
     time::Instant,
@@ -102,15 +109,8 @@ impl Supervisor {
         let mut postgres = None;
         let has_private_postgres = directory.replica_config()?.database.is_none();
         if has_private_postgres {
-            let url = match database::start_private(&directory).await {
-                Ok((server, url)) => {
-                    postgres = Some(server);
-                    url
-                }
-                // If the server has run before, its URL is known, and `run` retries and logs the error.
-                // Otherwise the setup is wrong, and the error is returned.
-                Err(error) => database::expected_url(&directory).ok_or(error)?,
-            };
+            let (server, url) = start_postgres_or_defer(&directory).await?;
+            postgres = server;
             directory.write(POSTGRES_URL, &url)?;
             replica.arguments.extend(["--database-url".into(), url.into()]);
         }
@@ -157,6 +157,22 @@ impl Supervisor {
     }
 }
 
+/// Starts the team's private Postgres, and returns it with its URL.
+///
+/// If it fails to start but has run before, its URL is known and is returned alone. [`Supervisor::run`] then
+/// retries and logs the error. If it has never run, the setup is wrong, and the error is returned.
+async fn start_postgres_or_defer(
+    directory: &TeamDirectory,
+) -> Result<(Option<PrivatePostgres>, String), TeamError> {
+    match database::start_private(directory).await {
+        Ok((server, url)) => Ok((Some(server), url)),
+        Err(error) => match database::expected_url(directory) {
+            Some(url) => Ok((None, url)),
+            None => Err(error),
+        },
+    }
+}
+
 /// Starts the private Postgres whenever it is not running, and never returns.
 async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<PrivatePostgres>) {
     loop {
@@ -188,12 +204,24 @@ impl Service {
     /// cannot recover.
     fn keep_running(&mut self, role: ServiceRole) -> Result<(), TeamError> {
         let Some((child, _)) = &mut self.running else {
-            return if Instant::now() < self.starts_at { Ok(()) } else { self.start() };
+            let is_due = Instant::now() >= self.starts_at;
+            return if is_due { self.start() } else { Ok(()) };
         };
-        let Some(status) = child.try_wait().map_err(at(&self.program))? else { return Ok(()) };
+        match child.try_wait().map_err(at(&self.program))? {
+            Some(status) => self.handle_exit(status, role),
+            None => Ok(()), // It is still running.
+        }
+    }
+
+    /// Schedules a restart after the service has exited. Fails instead if the service is essential, and has
+    /// failed permanently or too often in a row.
+    fn handle_exit(&mut self, status: ExitStatus, role: ServiceRole) -> Result<(), TeamError> {
         self.running = None;
-        // After a stable run, the count of consecutive failures starts again.
-        self.failures = if self.starts_at.elapsed() < STABLE_AFTER { self.failures + 1 } else { 1 };
+        let had_stable_run = self.starts_at.elapsed() >= STABLE_AFTER;
+        if had_stable_run {
+            self.failures = 0; // Only consecutive failures count.
+        }
+        self.failures += 1;
         let is_permanent = status.code().is_some_and(|code| PERMANENT_FAILURES.contains(&code));
         if role == ServiceRole::Essential && (is_permanent || self.failures >= MAX_FAILURES) {
             return Err(TeamError::Exited { name: self.name, status });

@@ -41,41 +41,52 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
             && old_blocks.iter().any(|old| old.name() == block.name())
             && !block.reads_watcher()
     };
-    if !team_blocks.iter().any(is_old_policy) {
+
+    let (old_policies, other_blocks): (Vec<&Block>, Vec<&Block>) =
+        team_blocks.iter().partition(|block| is_old_policy(block));
+    if old_policies.is_empty() {
         return Ok(text.to_owned());
     }
 
-    // Copy the remaining blocks, and rewrite those that are the old starter's patterns of pools. A pool's
-    // step is the most by which one plan may change its size.
-    let mut smallest_step = FULL_STEP;
-    let mut switched = String::new();
-    for block in team_blocks.iter().filter(|block| !is_old_policy(block)) {
-        let old_pattern = old_blocks.iter().find(|old| block.is_pattern_within(old));
-        let (Some(old_pattern), Some((pattern, own_step))) = (old_pattern, block.limit_pool()) else {
-            switched += &block.text;
-            continue;
-        };
-        // The rewrite makes the step a constant, which would loosen a formula that the team wrote itself.
-        if block.step_formula().is_some_and(|formula| Some(formula) != old_pattern.step_formula()) {
-            return Err(TeamError::StepFormula(block.pattern().unwrap_or_default().to_owned()));
-        }
-        smallest_step = smallest_step.min(own_step);
-        switched += &pattern;
-    }
-
+    let (mut switched, smallest_step) = tighten_pool_patterns(&other_blocks, &old_blocks)?;
     for remedy in split(remedies) {
-        let Some(name) = remedy.name() else { continue };
-        // A remedy called `NAME` or `NAME.SUFFIX` replaces the old policy `NAME`.
-        let predecessor_name = name.split('.').next();
-        // A remedy whose predecessor the team has removed is not wanted.
-        let Some(predecessor) =
-            team_blocks.iter().find(|block| block.name() == predecessor_name && is_old_policy(block))
-        else {
-            continue;
-        };
-        switched += &adapt_remedy(&remedy, predecessor, smallest_step);
+        // A remedy is added only if the team still has the policy that it replaces.
+        if let Some(predecessor) = find_predecessor(&remedy, &old_policies) {
+            switched += &adapt_remedy(&remedy, predecessor, smallest_step);
+        }
     }
     Ok(switched)
+}
+
+/// Returns the text of `blocks`, with tighter limits in those that are the old starter's patterns of pools.
+/// Also returns the smallest step of those pools. A step is the most by which one plan may change a pool's
+/// size.
+fn tighten_pool_patterns(blocks: &[&Block], old_blocks: &[Block]) -> Result<(String, i64), TeamError> {
+    let mut text = String::new();
+    let mut smallest_step = FULL_STEP;
+    for block in blocks {
+        if let Some(old_pattern) = old_blocks.iter().find(|old| block.is_pattern_within(old))
+            && let Some((tightened, step)) = block.limit_pool()
+        {
+            // The rewrite makes the step a constant, which would loosen a formula that the team wrote itself.
+            let has_own_formula =
+                block.step_formula().is_some_and(|formula| Some(formula) != old_pattern.step_formula());
+            if has_own_formula {
+                return Err(TeamError::StepFormula(block.pattern().unwrap_or_default().to_owned()));
+            }
+            smallest_step = smallest_step.min(step);
+            text += &tightened;
+        } else {
+            text += &block.text;
+        }
+    }
+    Ok((text, smallest_step))
+}
+
+/// Finds the old policy that a remedy replaces. That is `NAME` for a remedy called `NAME` or `NAME.SUFFIX`.
+fn find_predecessor<'a>(remedy: &Block, old_policies: &[&'a Block]) -> Option<&'a Block> {
+    let name = remedy.name()?.split('.').next()?;
+    old_policies.iter().copied().find(|policy| policy.name() == Some(name))
 }
 
 /// Returns a remedy's text, with the `for_each` of the policy that it replaces, and `step` in place of
@@ -102,11 +113,7 @@ fn split(text: &str) -> Vec<Block> {
         pending_lines += line;
         pending_lines.push('\n');
         let code = line.split('#').next().unwrap_or_default().trim();
-        let name = code.trim_matches(['[', ']', ' ']);
-        // A subtable has a dot in its name, and stays with its parent.
-        let starts_table =
-            code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
-        if starts_table {
+        if is_top_level_header(code) {
             texts.push(String::new());
         }
         if !code.is_empty()
@@ -117,6 +124,13 @@ fn split(text: &str) -> Vec<Block> {
     }
     texts.push(pending_lines);
     texts.into_iter().map(|text| Block { keys: text.parse().unwrap_or_default(), text }).collect()
+}
+
+/// Returns whether a line of TOML is a header such as `[cycle]` or `[[policy]]`. The header of a subtable has
+/// a dot in its name, and is not one.
+fn is_top_level_header(code: &str) -> bool {
+    let name = code.trim_matches(['[', ']', ' ']);
+    code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_')
 }
 
 impl Block {

@@ -142,16 +142,8 @@ fn copy_named_files(
     origin: &Path,
     prefix: &str,
 ) -> Result<(), TeamError> {
-    let mut file_keys = Vec::new();
-    for (key, value) in keys.iter() {
-        // `NAME_env` becomes `NAME_file`, because neither a service nor a backup has this shell's variables.
-        if let Some((stem, variable)) = key.strip_suffix("_env").zip(value.as_str()) {
-            let name = format!("{prefix}.{stem}_file");
-            directory.write(&name, SecretSource::Environment(variable.to_owned()).read()?.expose())?;
-            file_keys.push((format!("{stem}_file"), name.into()));
-        }
-    }
-    keys.retain(|key, _| !key.ends_with("_env"));
+    // The new keys already name copies, so they are added only after the loop.
+    let file_keys = move_variables_to_files(directory, keys, prefix)?;
 
     for (key, value) in keys.iter_mut() {
         let name = format!("{prefix}.{key}");
@@ -181,6 +173,27 @@ fn copy_named_files(
     }
     keys.extend(file_keys);
     Ok(())
+}
+
+/// Removes each key `NAME_env`, and writes its variable's value to a file, because neither a service nor a
+/// backup has this shell's variables. Returns the keys `NAME_file` that replace them.
+fn move_variables_to_files(
+    directory: &TeamDirectory,
+    keys: &mut Table,
+    prefix: &str,
+) -> Result<Vec<(String, Value)>, TeamError> {
+    let mut file_keys = Vec::new();
+    for (key, value) in keys.iter() {
+        if let Some(stem) = key.strip_suffix("_env")
+            && let Some(variable) = value.as_str()
+        {
+            let name = format!("{prefix}.{stem}_file");
+            directory.write(&name, SecretSource::Environment(variable.to_owned()).read()?.expose())?;
+            file_keys.push((format!("{stem}_file"), name.into()));
+        }
+    }
+    keys.retain(|key, _| !key.ends_with("_env"));
+    Ok(file_keys)
 }
 
 /// Copies an existing watcher's state, so that its open pages continue. Fails if that watcher is still
