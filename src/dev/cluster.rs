@@ -592,22 +592,21 @@ fn check_existing_cluster(layout: &ClusterLayout, plan: &DevSettings) -> Result<
         return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
     for index in 0..plan.replicas {
-        let path = layout.replica_dir(index.into()).join("replica.key");
-        let key = read_secret_key(&path).map_err(|error| refused(path.clone(), error_chain(&error)))?;
-        match committee.index_of(&key.public()) {
-            Some(found) if found.as_u16() == index => {}
-            Some(found) => {
-                return Err(refused(path, format!("contains the key of {found}, not of r{index}")));
-            }
-            None => {
-                return Err(refused(
-                    path,
-                    "contains a key that belongs to no replica in root.json".to_owned(),
-                ));
-            }
-        }
+        check_replica_key(layout, &root, index)?;
     }
     Ok(committee.cluster())
+}
+
+/// Checks that the key file of the replica with this `index` has the key that the root lists for it.
+fn check_replica_key(layout: &ClusterLayout, root: &VerifiedRoot, index: u16) -> Result<(), DevError> {
+    let path = layout.replica_dir(index.into()).join("replica.key");
+    let refused = |why: String| DevError::NotAsFounded { path: path.clone(), why };
+    let key = read_secret_key(&path).map_err(|error| refused(error_chain(&error)))?;
+    match root.committee().index_of(&key.public()) {
+        Some(found) if found.as_u16() == index => Ok(()),
+        Some(found) => Err(refused(format!("contains the key of {found}, not of r{index}"))),
+        None => Err(refused("contains a key that belongs to no replica in root.json".to_owned())),
+    }
 }
 
 /// Returns the JSON fragment that identifies the event `name` in a child's output.

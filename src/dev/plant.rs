@@ -173,15 +173,21 @@ fn write_orders(orders: &Receiver<Vec<u8>>, mut stdin: ChildStdin) {
 fn forward_answers(stdout: ChildStdout, answers: &SyncSender<io::Result<Vec<u8>>>) {
     let mut reader = BufReader::new(stdout);
     loop {
-        let line = read_line(&mut reader);
-        // The end of the output, a read error and an overlong line all lack a terminator.
-        let is_last = !matches!(&line, Ok(line) if line.ends_with(b"\n"));
-        let is_blank = matches!(&line, Ok(line) if line.trim_ascii().is_empty());
-        if is_blank && !is_last {
-            continue;
-        }
-        if answers.send(line).is_err() || is_last {
-            return;
+        match read_line(&mut reader) {
+            Ok(line) if line.ends_with(b"\n") => {
+                if line.trim_ascii().is_empty() {
+                    continue;
+                }
+                let is_receiver_closed = answers.send(Ok(line)).is_err();
+                if is_receiver_closed {
+                    return;
+                }
+            }
+            // This is the end of the output, an overlong line or a read error. Nothing follows it.
+            last => {
+                drop(answers.send(last));
+                return;
+            }
         }
     }
 }

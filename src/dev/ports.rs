@@ -89,23 +89,24 @@ fn suggest_free_ports(
     otlp_port: u16,
 ) -> Option<String> {
     let host = taken[0].address.ip();
-    let moves_replicas = taken.iter().any(|taken| taken.flag == "--base-port");
-    let moves_relay = taken.iter().any(|taken| taken.flag == "--otlp-port");
-    let suggested_base =
-        if moves_replicas { next_free_base_port(host, base_port, count)? } else { base_port };
-    let replica_ports = suggested_base..suggested_base.saturating_add(count);
-    // The suggested range would collide with the relay's port.
-    if !moves_relay && replica_ports.contains(&otlp_port) {
-        return None;
-    }
-
+    let is_taken = |flag: &str| taken.iter().any(|port| port.flag == flag);
     let mut flags = Vec::new();
-    if moves_replicas {
-        flags.push(format!("--base-port {suggested_base}"));
+
+    let mut first_replica_port = base_port;
+    if is_taken("--base-port") {
+        first_replica_port = next_free_base_port(host, base_port, count)?;
+        flags.push(format!("--base-port {first_replica_port}"));
     }
-    let mut later_ports = (otlp_port..=u16::MAX).skip(1).filter(|port| !replica_ports.contains(port));
-    if moves_relay && let Some(port) = later_ports.find(|port| is_port_free(host, *port)) {
-        flags.push(format!("--otlp-port {port}"));
+    let replica_ports = first_replica_port..first_replica_port.saturating_add(count);
+
+    if is_taken("--otlp-port") {
+        let mut later_ports = (otlp_port..=u16::MAX).skip(1).filter(|port| !replica_ports.contains(port));
+        if let Some(port) = later_ports.find(|port| is_port_free(host, *port)) {
+            flags.push(format!("--otlp-port {port}"));
+        }
+    } else if replica_ports.contains(&otlp_port) {
+        // The relay keeps its port, with which the suggested range would collide.
+        return None;
     }
     if flags.is_empty() { None } else { Some(flags.join(" ")) }
 }

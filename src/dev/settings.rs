@@ -146,28 +146,37 @@ impl DevSettings {
         let layout = ClusterLayout::new(directory.to_owned());
         let is_created = layout.root_path().exists();
         let saved = Self::read(directory)?;
-        if is_created && saved.is_none() {
-            return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
-        }
-        // A journal shows that a cluster has run here, so a new one must not be created on top of it.
-        if !is_created && any_replica_has_file(&layout, "journal") {
-            return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
-        }
-        if is_created && let Some(saved) = &saved {
+        if is_created {
+            let Some(saved) = &saved else {
+                return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
+            };
             saved.check_unchanged(directory, asked)?;
-            let moves_ports = asked.base_port.is_some_and(|port| port != saved.base_port);
-            // The file `ended-1` marks the end of the first epoch. Later roots contain the replicas'
-            // addresses.
-            if moves_ports && any_replica_has_file(&layout, "ended-1") {
-                return Err(DevSettingsError::PortsInRoot {
-                    directory: directory.to_owned(),
-                    base_port: saved.base_port,
-                });
-            }
+            saved.check_port_change(&layout, directory, asked)?;
+        } else if any_replica_has_file(&layout, "journal") {
+            // A cluster has run here and lost its root, so a new one must not be created on top of it.
+            return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
         }
         let plan = Self::merge_with_options(saved, asked);
         plan.check_ports()?;
         Ok(ResolvedDevSettings { plan, is_created })
+    }
+
+    /// Refuses another base port after the first epoch, because later roots contain the replicas' addresses.
+    fn check_port_change(
+        &self,
+        layout: &ClusterLayout,
+        directory: &Path,
+        asked: &DevOptions,
+    ) -> Result<(), DevSettingsError> {
+        let moves_ports = asked.base_port.is_some_and(|port| port != self.base_port);
+        let has_first_epoch_ended = || any_replica_has_file(layout, "ended-1");
+        if moves_ports && has_first_epoch_ended() {
+            return Err(DevSettingsError::PortsInRoot {
+                directory: directory.to_owned(),
+                base_port: self.base_port,
+            });
+        }
+        Ok(())
     }
 
     /// Reads `dev.json`. Returns `None` if it does not exist.
