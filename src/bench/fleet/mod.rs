@@ -189,28 +189,15 @@ pub async fn run_scenarios(
         show(&FleetBenchResults::Series { posted, named, cost });
     }
 
-    let mut plans = None;
-    let mut more_plans = None;
-    if is_needed(FleetScenario::Plans) {
-        let pools = |first| (first..targets).step_by(TARGETS_PER_PLAN);
-        Box::pin(FleetCluster::measure_on_new_cluster(setting, "plans", 0, shape, async |fleet| {
-            let first = measure_burst(fleet, pools(0)).await?;
-            show(&FleetBenchResults::Plans(first));
-            plans = Some(first.cost);
-            if measures_doubling {
-                // Use twice as many pools, and other ones, because the first are still in their cooldown.
-                let second = measure_burst(fleet, pools(1).chain(pools(2))).await?;
-                show(&FleetBenchResults::Plans(second));
-                more_plans = Some(second.cost);
-            }
-            Ok(())
-        }))
-        .await?;
-    }
+    let plans_ratio = if is_needed(FleetScenario::Plans) {
+        Box::pin(measure_plans(setting, measures_doubling, &mut show)).await?
+    } else {
+        None
+    };
 
     if let Some(series) = cpu_ratio(full_load, half_load)
         && let Some(targets) = cpu_ratio(more_targets, rest)
-        && let Some(plans) = cpu_ratio(more_plans, plans)
+        && let Some(plans) = plans_ratio
         && let Some(instances) = cpu_ratio(more_instances, rest)
     {
         show(&FleetBenchResults::Twice { series, targets, plans, instances });
@@ -224,6 +211,30 @@ pub async fn run_scenarios(
         show(&FleetBenchResults::Postgres(Box::pin(postgres::measure_growth(setting)).await?));
     }
     Ok(())
+}
+
+/// Measures a burst of plans, and shows the result. If it `measures_doubling`, a burst of twice the size
+/// follows, and it returns the ratio of their CPU times.
+async fn measure_plans(
+    setting: &FleetBenchConfig,
+    measures_doubling: bool,
+    show: &mut impl FnMut(&FleetBenchResults),
+) -> Result<Option<f64>, FleetError> {
+    let pools = |first| (first..setting.targets).step_by(TARGETS_PER_PLAN);
+    let shape = FleetSize::with_pool_count(setting.targets);
+    let port_range = 0;
+    FleetCluster::measure_on_new_cluster(setting, "plans", port_range, shape, async |fleet| {
+        let first = measure_burst(fleet, pools(0)).await?;
+        show(&FleetBenchResults::Plans(first));
+        if !measures_doubling {
+            return Ok(None);
+        }
+        // Use twice as many pools, and other ones, because the first are still in their cooldown.
+        let second = measure_burst(fleet, pools(1).chain(pools(2))).await?;
+        show(&FleetBenchResults::Plans(second));
+        Ok(cpu_ratio(Some(second.cost), Some(first.cost)))
+    })
+    .await
 }
 
 impl fmt::Display for FleetBenchResults {

@@ -57,8 +57,7 @@ fn random_value_below_threshold(random: &mut BenchRng) -> Value {
 /// Posts random gauges for several windows, and extrapolates the growth of one replica's database to a day.
 pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
     let series = setting.targets * QUEUES_PER_POOL;
-    let mut random = BenchRng::new(1);
-    let mut value = || random_value_below_threshold(&mut random);
+
     let port_range = 0;
     FleetCluster::measure_on_new_cluster(
         setting,
@@ -66,29 +65,7 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
         port_range,
         FleetSize::with_pool_count(setting.targets),
         async |fleet| {
-            let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
-            let first = FleetCluster::next_window().index();
-            let last = first + u64::from(setting.windows);
-            // Record the size after each window is stored. The first window also creates the day's tables.
-            let mut sizes = Vec::new();
-            let mut next = first; // The next window to post.
-            while sizes.last().is_none_or(|(window, _)| *window < last) {
-                if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW_LENGTH) {
-                    // Each series gets two samples in the window.
-                    let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
-                    fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
-                    next += 1;
-                }
-                // The query returns the newest stored window and the database's size.
-                let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
-                if window.unsigned_abs() >= first {
-                    sizes.push((window.unsigned_abs(), bytes));
-                }
-                fleet.wait(wall_clock().plus(POLL_INTERVAL)).await;
-                if wall_clock() > WindowIndex::new(last).end_time(WINDOW_LENGTH).plus(STORE_TIMEOUT) {
-                    return Err(FleetError::Behind { series });
-                }
-            }
+            let sizes = record_sizes(setting, fleet).await?;
             let (from, before) = sizes[0];
             let (to, after) = sizes[sizes.len() - 1];
             // A rate needs two different windows, and would be too low if any window lacked series.
@@ -105,6 +82,48 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
         },
     )
     .await
+}
+
+/// Posts gauges in each of the next windows, and polls the first replica's database until it has stored them.
+/// Returns the newest stored window and the database's size in bytes, for each poll. The list starts once the
+/// first window is stored, because that also creates the day's tables.
+async fn record_sizes(
+    setting: &FleetBenchConfig,
+    fleet: &mut FleetCluster,
+) -> Result<Vec<(u64, i64)>, FleetError> {
+    let mut random = BenchRng::new(1);
+    let mut value = || random_value_below_threshold(&mut random);
+    let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
+    let first = FleetCluster::next_window().index();
+    let last = first + u64::from(setting.windows);
+    let deadline = WindowIndex::new(last).end_time(WINDOW_LENGTH).plus(STORE_TIMEOUT);
+
+    let mut sizes = Vec::new();
+    let mut next_to_post = first;
+    loop {
+        let is_post_due =
+            next_to_post <= last && wall_clock() >= WindowIndex::new(next_to_post).start(WINDOW_LENGTH);
+        if is_post_due {
+            // Each series gets two samples in the window.
+            let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
+            fleet.post(&mut sample().concat(sample()), WindowIndex::new(next_to_post)).await?;
+            next_to_post += 1;
+        }
+
+        let (newest_stored, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
+        let newest_stored = newest_stored.unsigned_abs();
+        if newest_stored >= first {
+            sizes.push((newest_stored, bytes));
+        }
+
+        fleet.wait(wall_clock().plus(POLL_INTERVAL)).await;
+        if wall_clock() > deadline {
+            return Err(FleetError::Behind { series: setting.targets * QUEUES_PER_POOL });
+        }
+        if newest_stored >= last {
+            return Ok(sizes);
+        }
+    }
 }
 
 impl fmt::Display for DatabaseGrowth {
