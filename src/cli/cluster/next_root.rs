@@ -245,25 +245,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
         MembershipCommand::Replace { file, old, with: (address, key), api, after, replicas } => {
             let current =
                 load_current_epoch(read_draft_rules_version(&file), after.as_deref(), replicas, output)?;
-            let lost = replica_key(&old, &current.root)?;
-            let mut draft = read_or_create_draft(&file, &current)?;
-            let key = read_secret_key(&key).map_err(Failure::refusal_error)?;
-            if api.is_none() && has_api_addresses(&current.root) {
-                let error = anyhow::anyhow!("the new replica needs --api HOST:PORT, as the others have one");
-                return Err(Failure::usage_error(error));
-            }
-            // The new replica belongs to the same party as the one that it replaces.
-            let party = draft.remove_replica(lost).map_err(draft_failure)?;
-            let member = DraftMember {
-                party: &party,
-                role: KeyRole::Replica,
-                name: &address,
-                key: key.public(),
-                api: api.as_deref(),
-                scope: OperatorScope::UNLIMITED,
-            };
-            draft.add_member(member, |message| Ok(key.sign(message))).map_err(draft_failure)?;
-            draft.write(&file).map_err(draft_failure)?;
+            replace_replica(&file, &current, &old, &address, &key, api.as_deref())?;
             propose(&file, current, output)
         }
         MembershipCommand::Sign { draft, after, owner_key, root, fingerprint } => {
@@ -276,6 +258,36 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
             run_async(submit(&file, force, replicas, output))
         }
     }
+}
+
+/// Replaces the replica `old` in the draft by one with this peer `address`, key and API address.
+fn replace_replica(
+    file: &Path,
+    current: &CurrentEpoch,
+    old: &str,
+    address: &str,
+    key_file: &Path,
+    api: Option<&str>,
+) -> Result<(), Failure> {
+    let lost = replica_key(old, &current.root)?;
+    let mut draft = read_or_create_draft(file, current)?;
+    let key = read_secret_key(key_file).map_err(Failure::refusal_error)?;
+    if api.is_none() && has_api_addresses(&current.root) {
+        let error = anyhow::anyhow!("the new replica needs --api HOST:PORT, as the others have one");
+        return Err(Failure::usage_error(error));
+    }
+    // The new replica belongs to the same party as the one that it replaces.
+    let party = draft.remove_replica(lost).map_err(draft_failure)?;
+    let member = DraftMember {
+        party: &party,
+        role: KeyRole::Replica,
+        name: address,
+        key: key.public(),
+        api,
+        scope: OperatorScope::UNLIMITED,
+    };
+    draft.add_member(member, |message| Ok(key.sign(message))).map_err(draft_failure)?;
+    draft.write(file).map_err(draft_failure)
 }
 
 /// Adds an owner's signature to the next root. `after` is the file with the current root.

@@ -51,21 +51,27 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         }
         None => read_default_profile(&arguments),
     };
-    let Some(SelectedProfile { path, profile, team }) = selected else { return Ok(command) };
+    let Some(selected) = selected else { return Ok(command) };
+    let defaults = flag_defaults(selected);
+    Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
+}
+
+/// Returns the default that a profile gives to each flag, which is identified by its environment variable.
+/// `None` leaves a flag's default unchanged.
+fn flag_defaults(selected: SelectedProfile) -> Vec<(&'static str, Option<OsString>)> {
+    let SelectedProfile { path, profile, team } = selected;
     // Relative paths in a profile start at the profile's directory.
     let profile_directory = path.with_file_name("");
     let resolve = |file: Option<PathBuf>| file.map(|file| profile_directory.join(file).into_os_string());
-    // Each flag is identified by its environment variable. `None` leaves its default unchanged.
-    let defaults = [
+    vec![
         // A profile contains the root, so it also serves as the root file.
-        ("QUORATE_ROOT", Some(path.clone().into_os_string())),
+        ("QUORATE_ROOT", Some(path.into_os_string())),
         ("QUORATE_OPERATOR_KEY", resolve(profile.operator_key)),
         ("QUORATE_REPLICAS", (!profile.replicas.is_empty()).then(|| profile.replicas.join(",").into())),
         (POLICY_VARIABLE, team.map(|team| team.policy().into_os_string())),
         ("QUORATE_CA", resolve(profile.ca)),
         ("QUORATE_TOKEN_FILE", resolve(profile.token_file)),
-    ];
-    Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
+    ]
 }
 
 /// The command line before clap parses it. The profile is needed first, because it sets clap's defaults.
@@ -136,14 +142,8 @@ fn warn_if_team_is_missing() {
 fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
     let root = arguments.flag_or_variable("--root", "QUORATE_ROOT");
     let replicas = arguments.flag_or_variable("--replica", "QUORATE_REPLICAS");
-    // A directory that the environment names is used even if it is missing, so that the user gets a warning.
-    let team = selects_team()
-        .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
     let names_cluster = root.is_some() || replicas.is_some();
-    let only_prints_help = arguments.subcommands.is_empty() || arguments.is_any_of(&["help"]);
-    if team.is_some() && !names_cluster && !only_prints_help {
-        warn_if_team_is_missing();
-    }
+    let team = find_default_team(arguments, names_cluster);
 
     let path = match &team {
         Some(team) => team.profile(),
@@ -169,6 +169,22 @@ fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
             None
         }
     }
+}
+
+/// Returns the selected team's directory if it has a profile, or if the environment names it.
+///
+/// Such a directory may be missing. That gets a warning, unless the command does not need it, because it
+/// `names_cluster` with flags or only prints help.
+fn find_default_team(arguments: &RawArguments, names_cluster: bool) -> Option<TeamDirectory> {
+    let team = selects_team()?;
+    if TeamDirectory::named_by_environment().is_none() && !team.profile().exists() {
+        return None;
+    }
+    let only_prints_help = arguments.subcommands.is_empty() || arguments.is_any_of(&["help"]);
+    if !names_cluster && !only_prints_help {
+        warn_if_team_is_missing();
+    }
+    Some(team)
 }
 
 /// Returns the team's directory that takes the place of the profile `default`, unless that profile exists and the environment

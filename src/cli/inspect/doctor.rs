@@ -5,7 +5,7 @@ mod cluster;
 mod files;
 mod report;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use self::report::Report;
 use crate::{
@@ -65,10 +65,7 @@ pub(crate) async fn run(
     {
         // Without a profile or `--root`, the cluster checks below use the replica's root.
         let selected_root = cluster.access.root.get_or_insert_with(|| config.root_file.clone());
-        if let Ok(selected) = read_root(selected_root)
-            && let Ok(configured) = read_root(&config.root_file)
-            && selected.committee().cluster() != configured.committee().cluster()
-        {
+        if are_of_different_clusters(selected_root, &config.root_file) {
             report.fail(
                 "config",
                 "the replica belongs to another cluster than the profile or --root",
@@ -80,6 +77,13 @@ pub(crate) async fn run(
     cluster::check(&cluster, &mut report).await;
     check_login(TeamDirectory::find(Some(&dir)).ok(), &mut report).await;
     report.print(output)
+}
+
+/// Returns whether both root files are readable, and belong to different clusters.
+fn are_of_different_clusters(one: &Path, other: &Path) -> bool {
+    let Ok(one) = read_root(one) else { return false };
+    let Ok(other) = read_root(other) else { return false };
+    one.committee().cluster() != other.committee().cluster()
 }
 
 /// Checks that a team's agent may change what its policy file covers.

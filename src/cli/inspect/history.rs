@@ -118,23 +118,28 @@ fn print_in_time_order(
     skipped: usize,
     output: CliOutput,
 ) -> Result<(), Failure> {
-    let total = lines.len() + incidents.len();
-    let mut lines = lines.iter().peekable();
-    for position in 0..total {
-        let is_shown = position >= skipped;
-        let precedes_next_incident =
-            |line: &&HistoryLine<'_>| incidents.front().is_none_or(|next| line.entry.time_ms <= next.time_ms);
-        if let Some(line) = lines.next_if(precedes_next_incident) {
-            if is_shown {
-                output.event(&Printed(line))?;
-            }
-        } else if let Some(incident) = incidents.pop_front()
-            && is_shown
-        {
-            output.event(&Printed(&incident))?;
+    let mut merged = Vec::new();
+    for line in lines {
+        while let Some(incident) = incidents.pop_front_if(|incident| incident.time_ms < line.entry.time_ms) {
+            merged.push(Entry::Incident(incident));
+        }
+        merged.push(Entry::Line(line));
+    }
+    merged.extend(incidents.into_iter().map(Entry::Incident));
+
+    for entry in merged.into_iter().skip(skipped) {
+        match entry {
+            Entry::Line(line) => output.event(&Printed(line))?,
+            Entry::Incident(incident) => output.event(&Printed(&incident))?,
         }
     }
     Ok(())
+}
+
+/// An entry of the printed history: a line from the replicas, or an incident from the watcher.
+enum Entry<'a> {
+    Line(&'a HistoryLine<'a>),
+    Incident(IncidentEvent),
 }
 
 /// Returns the incidents of the team's watcher that the flags select, oldest first.

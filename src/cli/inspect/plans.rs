@@ -78,13 +78,7 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     let root = arguments.access.root.as_deref().map(read_root).transpose()?;
     let replica = arguments.access.access_to(arguments.replica.as_deref()).connect_to_one().await?;
     let url = replica.url();
-    let mut targets = replica.status().await?.targets;
-    if let Some(wanted) = &arguments.target {
-        targets.retain(|status| status.target == *wanted);
-        if targets.is_empty() {
-            return Err(Failure::operation_error(anyhow::anyhow!("{url} has no target named {wanted}")));
-        }
-    }
+    let targets = fetch_targets(&replica, arguments.target.as_ref()).await?;
 
     let heads = replica.fetch_heads().await?;
     let roots = match root {
@@ -113,17 +107,33 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         } else {
             output.event(&summary)?;
         }
-        // Each request costs a round trip, so a target without a plan is queried only if it is the only one.
-        if !has_plan(status) && targets.len() > 1 {
-            continue;
+        // Each request costs a round trip, so a list skips the targets without a plan.
+        let is_only_target = targets.len() == 1;
+        if has_plan(status) || is_only_target {
+            plans_shown +=
+                print_plans(&replica, &status.target, arguments.limit.into(), roots.as_ref(), output).await?;
         }
-        plans_shown +=
-            print_plans(&replica, &status.target, arguments.limit.into(), roots.as_ref(), output).await?;
     }
     if plans_shown == 0 {
         output.human_line("no plans yet")?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Fetches the status of the `wanted` target, or else of all targets.
+async fn fetch_targets(
+    replica: &ReplicaClient,
+    wanted: Option<&TargetId>,
+) -> Result<Vec<TargetStatus>, Failure> {
+    let mut targets = replica.status().await?.targets;
+    if let Some(wanted) = wanted {
+        targets.retain(|status| status.target == *wanted);
+        if targets.is_empty() {
+            let url = replica.url();
+            return Err(Failure::operation_error(anyhow::anyhow!("{url} has no target named {wanted}")));
+        }
+    }
+    Ok(targets)
 }
 
 /// Prints a target's newest plans with their results, and returns the number of plans.

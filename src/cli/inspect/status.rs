@@ -148,20 +148,25 @@ async fn show_replicas(arguments: StatusArgs, output: CliOutput) -> Result<ExitC
         }
     }
 
-    // `--wait-ready` (the field `wait_whole`) is for rolling restarts. Success means that the next replica
-    // may be restarted, which is safe only once every replica has reported a complete window.
+    // `--wait-ready`, whose field is `wait_whole`, is for rolling restarts.
     let is_rollout = arguments.wait_whole.is_some();
     let code = exit_code(&lines, &health, is_rollout);
-    if is_rollout
-        && code == ExitCode::Done
-        && let Some(ReplicaStatusResult { url, .. }) = lines.iter().find(|line| !line.is_fully_ready())
-    {
-        output.human_line(format_args!(
-            "{url} has not reported a complete window yet: wait before you restart another replica"
-        ))?;
-        return Ok(ExitCode::Degraded);
+    if is_rollout && code == ExitCode::Done {
+        return check_next_restart_is_safe(&lines, output);
     }
     Ok(code)
+}
+
+/// Returns success if the next replica may be restarted, which is once every replica has reported a complete
+/// window. Otherwise it prints which one has not.
+fn check_next_restart_is_safe(lines: &[ReplicaStatusResult], output: CliOutput) -> Result<ExitCode, Failure> {
+    let Some(ReplicaStatusResult { url, .. }) = lines.iter().find(|line| !line.is_fully_ready()) else {
+        return Ok(ExitCode::Done);
+    };
+    output.human_line(format_args!(
+        "{url} has not reported a complete window yet: wait before you restart another replica"
+    ))?;
+    Ok(ExitCode::Degraded)
 }
 
 /// Polls the replicas until all are fully ready or `seconds` have passed, and returns their last statuses.

@@ -100,18 +100,29 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     };
     pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
 
-    let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
-    if explained.is_err() {
-        // The name may instead be that of a pipeline or of a group of policies.
-        for policy in find_related(&arguments.replicas, name).await.unwrap_or_default() {
-            explained = explain_policies(&arguments.replicas, &policy, at, output).await;
-            if explained.is_err() {
-                break;
-            }
-        }
-    }
+    let explained = explain_name_or_related(&arguments.replicas, name, at, output).await;
     // If a pipeline was explained, it is no error that no policy has its name.
     if pipelines.is_empty() { explained } else { Ok(ExitCode::Done) }
+}
+
+/// Explains the policies or the target with this name. If that fails, the name may be that of a pipeline or
+/// of a group, whose policies are then explained until one fails.
+async fn explain_name_or_related(
+    cluster: &ClusterFlags,
+    name: &str,
+    at: Option<UnixMillis>,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let failure = match explain_policies(cluster, name, at, output).await {
+        Ok(code) => return Ok(code),
+        Err(failure) => failure,
+    };
+    // Without related policies, the first failure is the result.
+    let mut result = Err(failure);
+    for policy in find_related(cluster, name).await.unwrap_or_default() {
+        result = Ok(explain_policies(cluster, &policy, at, output).await?);
+    }
+    result
 }
 
 /// Returns the path at which a watcher explains the pipelines called `name`.
@@ -181,23 +192,28 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
     let Some(overview) = overviews.iter().find(|overview| is_confirmed(overview)) else { return Ok(()) };
     output.event(&TargetEvent { overview })?;
 
-    let is_current = |ProposalStatus { proposal, .. }: &&ProposalStatus| {
-        // An ended proposal still explains the target's state, if nothing has changed that since.
-        let is_left_in_force =
-            matches!(proposal.state, ProposalState::Ended { .. }) && proposal.change.to == overview.state;
-        proposal.is_open() || proposal.holds_target() || is_left_in_force
+    let is_listed_by_enough = |status: &ProposalStatus| {
+        pages.iter().filter(|page| page.proposals.contains(status)).count() >= answers.needed
     };
-    // Every replica lists the same proposals. Each is shown once, if enough replicas agree on it.
+    // Every replica lists the same proposals, and each is shown once.
     let mut shown_ids = Vec::new();
-    for status in pages.iter().flat_map(|page| &page.proposals).filter(is_current) {
-        if !shown_ids.contains(&status.proposal.id)
-            && pages.iter().filter(|page| page.proposals.contains(status)).count() >= answers.needed
-        {
+    for status in pages.iter().flat_map(|page| &page.proposals) {
+        let is_shown = shown_ids.contains(&status.proposal.id);
+        if !is_shown && concerns_current_state(status, overview) && is_listed_by_enough(status) {
             shown_ids.push(status.proposal.id);
             output.event(&ProposalEvent { status })?;
         }
     }
     Ok(())
+}
+
+/// Returns whether a proposal is open, holds the target, or has ended and left the target in its present
+/// state.
+fn concerns_current_state(status: &ProposalStatus, target: &TargetOverview) -> bool {
+    let proposal = &status.proposal;
+    let is_left_in_force =
+        matches!(proposal.state, ProposalState::Ended { .. }) && proposal.change.to == target.state;
+    proposal.is_open() || proposal.holds_target() || is_left_in_force
 }
 
 #[derive(Serialize)]
@@ -230,15 +246,7 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         };
         write!(f, "{policy} {outcome}: {summary}")?;
         if let Some(until) = *until_ms {
-            let (now, when) = match line.at_ms {
-                Some(at) => (at, "later"),
-                None => (wall_clock(), "from now"),
-            };
-            write!(f, ", until {}", format_time(until))?;
-            let remaining = until.since(now);
-            if remaining >= Millis::from_secs(1) {
-                write!(f, " ({} {when})", format_elapsed(remaining))?;
-            }
+            write_until(f, until, line.at_ms)?;
         }
         for Step { link, state, detail } in steps {
             write!(
@@ -251,8 +259,8 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         if line.explanation.stopped && reason != "stopped" {
             write!(f, "\n  note: an operator has also stopped its target")?;
         }
-        // Advice on the next step applies only to the present.
         if line.at_ms.is_some() {
+            // This is about the past, to which no next step applies.
             write!(f, "\n  this reason began at {}; the numbers are from then", format_date(*time_ms))?;
         } else if let Some(next) = next {
             write!(f, "\n  next: {next}")?;
@@ -267,6 +275,21 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         }
         Ok(())
     }
+}
+
+/// Writes when a reason ends. If that is at least a second away, it adds how long after the time `at`, which
+/// is the present for `None`.
+fn write_until(f: &mut fmt::Formatter<'_>, until: UnixMillis, at: Option<UnixMillis>) -> fmt::Result {
+    let (now, when) = match at {
+        Some(at) => (at, "later"),
+        None => (wall_clock(), "from now"),
+    };
+    write!(f, ", until {}", format_time(until))?;
+    let remaining = until.since(now);
+    if remaining >= Millis::from_secs(1) {
+        write!(f, " ({} {when})", format_elapsed(remaining))?;
+    }
+    Ok(())
 }
 
 /// Displays many policies as one line for each reason.

@@ -141,19 +141,25 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
     let report = tokio::select! {
         report = await_report(&session, request) => report?,
         _ = interrupted => {
-            // Each request of a session needs a new counter.
-            session.advance_counter();
-            match session.sign_motion(Motion::EndDrill {}).await {
-                Err(error) if error.kind() != ErrorKind::Refused => return Err(error.into()),
-                // The request is refused if the drill has just ended anyway.
-                Ok(_) | Err(_) => {}
-            }
+            end_drill_early(&mut session).await?;
             await_report(&session, request).await?
         }
     };
     output.event(&report)?;
     let ran_in_full = report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none();
     Ok(if ran_in_full { ExitCode::Done } else { ExitCode::Degraded })
+}
+
+/// Signs the motion that ends the running drill.
+async fn end_drill_early(session: &mut OperatorSession) -> Result<(), Failure> {
+    // Each request of a session needs a new counter.
+    session.advance_counter();
+    match session.sign_motion(Motion::EndDrill {}).await {
+        Ok(_) => Ok(()),
+        // The request is refused if the drill has just ended anyway.
+        Err(error) if error.kind() == ErrorKind::Refused => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Extra time to wait for a drill to end, on top of its duration and `--timeout`. It is needed because the

@@ -25,6 +25,7 @@ use quorate_client::{
     paging::{PagingRefusal, post_to_all},
 };
 use quorate_explain::text::{escape_line, format_date};
+use quorate_runtime::http::client::HttpClient;
 use quorate_types::{InvalidDuration, Millis, UnixMillis, parse_duration_within};
 
 const SILENCE_EXAMPLES: &str = "\
@@ -188,51 +189,68 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     request: &impl Serialize,
     describe: impl Fn(T) -> Vec<ResultLine>,
 ) -> Result<Answers, Failure> {
-    let mut teams_watcher = None;
-    let (client, mut urls) = if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
-        (watcher.client, vec![watcher.url])
-    } else {
-        teams_watcher = WatcherClient::of_team(&senders.cluster.access);
-        let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
-        (client, urls)
-    };
-
-    let mut lines = Vec::new();
-    let mut responses = Vec::new();
-    let mut asked_urls = Vec::new();
-    match teams_watcher {
-        None => {}
-        // The watcher has never started or is unusable. The replica pages about that, so it is still asked.
-        Some(Err(failure)) => {
-            let error = Some(failure.to_string());
-            lines.push(ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
-        }
-        Some(Ok(watcher)) => {
-            responses = post_to_all(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
-            asked_urls.push(watcher.url);
-            // The watcher has all the replica's destinations, and one test page is enough.
-            if path == routes::TEST_PAGE && responses.iter().all(Result::is_ok) {
-                urls.clear();
-            }
-        }
+    if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
+        let responses = post_to_each(&watcher.client, &[watcher.url], path, request).await;
+        let tolerates_unknown_name = false;
+        return Ok(Answers::new(responses, tolerates_unknown_name, describe));
     }
-    let has_asked_teams_watcher = !responses.is_empty();
-    responses.extend(post_to_all(&client, &urls, path, request).await);
-    asked_urls.extend(urls);
+
+    let teams_watcher = WatcherClient::of_team(&senders.cluster.access).transpose();
+    let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
+    let mut responses = Vec::new();
+    if let Ok(Some(watcher)) = &teams_watcher {
+        responses = post_to_each(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
+    }
+    let has_asked_watcher = !responses.is_empty();
+    // The watcher has all the replica's destinations, and one test page is enough.
+    let has_sent_test_page =
+        path == routes::TEST_PAGE && responses.iter().any(|(_, response)| response.is_ok());
+    if !has_sent_test_page {
+        responses.extend(post_to_each(&client, &urls, path, request).await);
+    }
 
     // A pipeline's name is unknown to the replica, and a policy's to the watcher. If both were asked and one
     // accepted, the other's rejection of the name is not an error.
-    let tolerates_unknown_name = has_asked_teams_watcher && responses.iter().any(Result::is_ok);
-    let are_all_refused =
-        responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
-    for (url, response) in asked_urls.iter().zip(responses) {
-        let described = match response {
-            Ok(response) => describe(response),
-            Err(refusal) => vec![refusal_line(&refusal, tolerates_unknown_name)],
-        };
-        lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
+    let tolerates_unknown_name = has_asked_watcher && responses.iter().any(|(_, response)| response.is_ok());
+    let mut answers = Answers::new(responses, tolerates_unknown_name, describe);
+    if let Err(failure) = teams_watcher {
+        // The watcher has never started or is unusable. The replica pages about that, so it was still asked.
+        let error = Some(failure.to_string());
+        answers.lines.insert(0, ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
     }
-    Ok(Answers { lines, are_all_refused })
+    Ok(answers)
+}
+
+/// Posts `request` to all `urls` at once, and returns each URL with its response.
+async fn post_to_each<T: DeserializeOwned + Send + 'static>(
+    client: &HttpClient,
+    urls: &[String],
+    path: &str,
+    request: &impl Serialize,
+) -> Vec<(String, Result<T, PagingRefusal>)> {
+    let responses = post_to_all(client, urls, path, request).await;
+    urls.iter().cloned().zip(responses).collect()
+}
+
+impl Answers {
+    /// Builds the lines for each URL's response. `describe` builds those for a successful one.
+    fn new<T>(
+        responses: Vec<(String, Result<T, PagingRefusal>)>,
+        tolerates_unknown_name: bool,
+        describe: impl Fn(T) -> Vec<ResultLine>,
+    ) -> Self {
+        let are_all_refused =
+            responses.iter().all(|(_, response)| matches!(response, Err(PagingRefusal::Forbidden(_))));
+        let mut lines = Vec::new();
+        for (url, response) in responses {
+            let described = match response {
+                Ok(response) => describe(response),
+                Err(refusal) => vec![refusal_line(&refusal, tolerates_unknown_name)],
+            };
+            lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
+        }
+        Self { lines, are_all_refused }
+    }
 }
 
 /// Returns the line for a refusal. It is marked as skipped if the refusal does not count as an error.

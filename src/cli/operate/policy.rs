@@ -253,21 +253,22 @@ impl fmt::Display for Printed<'_, PolicyProgress> {
         }
         warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         let signers = signed_by.join(", ");
-        let is_unsigned = signed_by.is_empty();
-        match (in_force, is_unsigned) {
-            (true, true) => write!(
-                f,
-                "this configuration is in force; its policies ({policies:?}) are those from the genesis"
-            ),
-            (true, false) => write!(f, "these policies ({policies:?}) are in force, signed by {signers}"),
-            (false, true) => write!(f, "no operator has signed these policies yet ({policies:?})"),
-            (false, false) => {
-                let until = until_ms.map_or_else(String::new, |until| format!(", until {}", Utc(until)));
-                write!(f, "these policies ({policies:?}) are signed by {signers}{until}")
-            }
-        }?;
         if *in_force {
-            return Ok(());
+            return if signed_by.is_empty() {
+                write!(
+                    f,
+                    "this configuration is in force; its policies ({policies:?}) are those from the genesis"
+                )
+            } else {
+                write!(f, "these policies ({policies:?}) are in force, signed by {signers}")
+            };
+        }
+
+        if signed_by.is_empty() {
+            write!(f, "no operator has signed these policies yet ({policies:?})")?;
+        } else {
+            let until = until_ms.map_or_else(String::new, |until| format!(", until {}", Utc(until)));
+            write!(f, "these policies ({policies:?}) are signed by {signers}{until}")?;
         }
 
         let owners = if *owners_missing == 1 { "owner" } else { "owners" };

@@ -133,21 +133,7 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         ("hold", hold.map(|hold| hold.as_millis().to_string())),
         ("finding", finding.clone()),
     ];
-    let cluster = &session.replicas;
-    // `check` is `None` for an unknown target. A cluster that is starting refuses everything, so the closure
-    // returns `None` then, which makes the query wait.
-    let once_started = |check: Option<ProposalCheck>| {
-        let refusal = check.as_ref().and_then(|check| check.refusal.as_ref());
-        let is_starting = refusal.is_some_and(|refusal| refusal.limit == "starting");
-        if is_starting { None } else { Some(check) }
-    };
-    let check =
-        cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
-    let check: Option<ProposalCheck> = check.await?;
-    let check = check.ok_or_else(|| {
-        Failure::refusal_error(anyhow!("there is no target {target}"))
-            .with_hint("`quorate plan list` shows the targets; if it is there, the replicas need an upgrade")
-    })?;
+    let check = fetch_check(&session, &target, &query).await?;
 
     let change = ProposedChange {
         target: target.clone(),
@@ -172,6 +158,28 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         failure.with_hint("the proposal may still be committed within five minutes; check `quorate proposal list` before you propose it again")
     })?;
     follow(&session, &target, committed.outcome.digest, wait, output).await
+}
+
+/// Asks the replicas whether they would allow the proposal for `target` that `query` describes. It waits
+/// while the cluster is starting, because that refuses everything.
+async fn fetch_check(
+    session: &OperatorSession,
+    target: &TargetId,
+    query: &[(&str, Option<String>)],
+) -> Result<ProposalCheck, Failure> {
+    let is_starting =
+        |check: &ProposalCheck| check.refusal.as_ref().is_some_and(|refusal| refusal.limit == "starting");
+    // A replica's answer is `None` if it does not know the target, and that counts as an answer too.
+    let skip_while_starting = |answer: Option<ProposalCheck>| {
+        if answer.as_ref().is_some_and(is_starting) { None } else { Some(answer) }
+    };
+    let cluster = &session.replicas;
+    let path = with_query(routes::PROPOSAL_CHECK, query);
+    let agreed = cluster.client.fetch_agreed(path, &cluster.root, skip_while_starting).await?;
+    agreed.ok_or_else(|| {
+        Failure::refusal_error(anyhow!("there is no target {target}"))
+            .with_hint("`quorate plan list` shows the targets; if it is there, the replicas need an upgrade")
+    })
 }
 
 /// Returns the exit code for a proposal's outcome, or `None` if the command should keep following it.

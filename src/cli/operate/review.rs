@@ -14,7 +14,7 @@ use crate::{
     },
     output::{CliOutput, OutputFormat, Printed, print_error},
 };
-use quorate_api::{on_call::ReviewItem, proposals::ProposalStatus};
+use quorate_api::{on_call::ReviewItem, proposals::ProposalStatus, status::PolicySignatureStatus};
 use quorate_client::{
     AwaitingPlan, ClusterConnection, OperatorSession, operator::has_signed, pending_plan::PlanDescriber,
     policy_change::PolicyChange,
@@ -26,6 +26,7 @@ use quorate_knowledge::{
     operator_request::OperatorAction,
     proposal::{Party, ProposalAction, ProposalState},
 };
+use quorate_types::Digest;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -178,23 +179,7 @@ impl ReviewRun {
                 }
             }
             ReviewItem::PolicyChange { digest, signatures } => {
-                let change = PolicyChange::fetch_pending(self.cluster(), digest).await?;
-                let by =
-                    Vec::from_iter(signatures.iter().map(|signature| signature.operator.as_str())).join(", ");
-                output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
-                output.event(&Printed(&change.progress(&self.cluster().root)))?;
-                let warning = change.warning_on_enabled_proposers(self.cluster()).await?;
-                // A change that enables a disabled proposer needs a different word, so that it is not signed
-                // by habit.
-                let answer = if warning.is_some() { "enable" } else { "sign" };
-                if let Some(warning) = warning {
-                    output.warn(warning)?;
-                }
-                if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
-                    output.human_line("this change needs no signature from your owner")?;
-                } else if let Some((_, session)) = self.ask(&[answer]).await? {
-                    output.event(&Printed(&change.sign(session).await?))?;
-                }
+                self.review_policy_change(digest, &signatures).await?;
             }
             ReviewItem::Motion { open } => {
                 output.event(&OpenMotionEvent { open: &open })?;
@@ -203,6 +188,34 @@ impl ReviewRun {
                     output.event(&MotionSignedEvent::new(open.motion, request, still_open))?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Shows the pending policy change with this digest, and signs it if that is needed and the operator
+    /// confirms.
+    async fn review_policy_change(
+        &mut self,
+        digest: Digest,
+        signatures: &[PolicySignatureStatus],
+    ) -> Result<(), Failure> {
+        let output = self.output;
+        let change = PolicyChange::fetch_pending(self.cluster(), digest).await?;
+        let by = Vec::from_iter(signatures.iter().map(|signature| signature.operator.as_str())).join(", ");
+        output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
+        output.event(&Printed(&change.progress(&self.cluster().root)))?;
+
+        let mut confirmation = "sign";
+        if let Some(warning) = change.warning_on_enabled_proposers(self.cluster()).await? {
+            output.warn(warning)?;
+            // A change that enables a disabled proposer needs a different word, so that it is not signed by
+            // habit.
+            confirmation = "enable";
+        }
+        if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
+            output.human_line("this change needs no signature from your owner")?;
+        } else if let Some((_, session)) = self.ask(&[confirmation]).await? {
+            output.event(&Printed(&change.sign(session).await?))?;
         }
         Ok(())
     }

@@ -21,7 +21,9 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
+use quorate_config::{
+    DiscoveredState, DiscoveryProposal, EngineListing, PolicyFile, coverage::CoverageReport,
+};
 use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::{
     RequestError,
@@ -123,21 +125,8 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
         )));
     }
     let before = PolicyFile::read(&flags.file).map_err(Failure::config_error)?;
-    let api = flags.access.open(flags.engine, &flags.proxy)?;
     let scope = flags.scope();
-    let mut warnings = Vec::new();
-    let listed = api.list(&scope, &mut warnings).await;
-    let listings = listed.map_err(|error| listing_failure(error, &flags.access))?;
-    warnings.iter().try_for_each(|warning| output.warn(warning))?;
-    // There is one listing for each kind of target that `--only` can match.
-    if listings.is_empty() {
-        let error = anyhow!(
-            "--only must match full target names, which start with {}/ followed by the kind of target",
-            scope.prefix
-        );
-        return Err(Failure::usage_error(error)
-            .with_hint("`quorate targets discover --help` lists the formats of target names"));
-    }
+    let listings = list_objects(&flags, &scope, output).await?;
 
     // Apply each listing to the text in memory. The file is written only at the end.
     let file = flags.file.display().to_string();
@@ -165,24 +154,63 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     }
     if after.placeholder_genesis() == before.placeholder_genesis() {
         output.human_line(format_args!("{file} needs no change"))?;
-    } else if !flags.write {
+    } else {
+        save_if_allowed(&flags, &text, removes_most, output)?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Saves the changed `text` if `--write` is given. If it `removes_most` targets of a kind, that also needs
+/// `--force`.
+fn save_if_allowed(
+    flags: &DiscoverArgs,
+    text: &str,
+    removes_most: bool,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let file = flags.file.display();
+    if !flags.write {
         output
             .human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
-    } else if removes_most && !flags.force {
+        return Ok(());
+    }
+    if removes_most && !flags.force {
         return Err(Failure::refusal_error(anyhow!(
             "nothing was written, because the engine no longer lists most of the file's targets of one \
-                 kind (such as pools), and they would be removed"
+             kind (such as pools), and they would be removed"
         ))
         .with_hint(
             "check --url and this login's permissions; if the targets really were deleted, add --force",
         ));
-    } else {
-        rewrite_file(&flags.file, &text)?;
-        output.human_line(format_args!(
-            "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
-        ))?;
     }
-    Ok(ExitCode::Done)
+    rewrite_file(&flags.file, text)?;
+    output.human_line(format_args!(
+        "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
+    ))?;
+    Ok(())
+}
+
+/// Lists the engine's objects, and prints its warnings. There is one listing for each kind of target that
+/// `--only` can match, and it is an error if there is none.
+async fn list_objects(
+    flags: &DiscoverArgs,
+    scope: &DiscoveryScope,
+    output: CliOutput,
+) -> Result<Vec<EngineListing>, Failure> {
+    let api = flags.access.open(flags.engine, &flags.proxy)?;
+    let mut warnings = Vec::new();
+    let listed = api.list(scope, &mut warnings).await;
+    let listings = listed.map_err(|error| listing_failure(error, &flags.access))?;
+    warnings.iter().try_for_each(|warning| output.warn(warning))?;
+    if listings.is_empty() {
+        let error = anyhow!(
+            "--only must match full target names, which start with {}/ followed by the kind of target",
+            scope.prefix
+        );
+        return Err(Failure::usage_error(error)
+            .with_hint("`quorate targets discover --help` lists the formats of target names"));
+    }
+    Ok(listings)
 }
 
 /// Converts an error in listing the engine's objects into a failure, with a hint at the likely cause.
@@ -191,24 +219,26 @@ fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
         return Failure::usage_error(error)
             .with_hint("check the name; to remove the targets of a deleted namespace, omit --namespace");
     }
-    let is_untrusted = matches!(error, ListError::Request(RequestError::Http(HttpError::Untrusted { .. })));
-    let needs_no_hint =
-        matches!(error, ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. }));
-    let has_ca_flag = access.login.engine_ca.is_some();
-    // These errors explain themselves, and a user who has passed `--engine-ca` needs no hint about that flag.
-    if needs_no_hint || (is_untrusted && has_ca_flag) {
-        return Failure::operation_error(error);
-    }
-    let hint = if is_untrusted {
-        "the flag for the CA file is --engine-ca"
+    let hint = if matches!(
+        error,
+        ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. })
+    ) {
+        None // These errors explain themselves.
+    } else if matches!(error, ListError::Request(RequestError::Http(HttpError::Untrusted { .. }))) {
+        let has_ca_flag = access.login.engine_ca.is_some();
+        (!has_ca_flag).then_some("the flag for the CA file is --engine-ca")
     } else if error.is_forbidden_workload_list() {
-        "grant `list` on deployments, or pass a --namespace in which this account has it"
+        Some("grant `list` on deployments, or pass a --namespace in which this account has it")
     } else if access.url.is_none() {
-        "check that `kubectl get deployments` works with the same kubeconfig and context"
+        Some("check that `kubectl get deployments` works with the same kubeconfig and context")
     } else {
-        "check --url and the login: --engine-token-file, or --user with --password-file"
+        Some("check --url and the login: --engine-token-file, or --user with --password-file")
     };
-    Failure::operation_error(error).with_hint(hint)
+    let failure = Failure::operation_error(error);
+    match hint {
+        Some(hint) => failure.with_hint(hint),
+        None => failure,
+    }
 }
 
 impl DiscoverArgs {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::{
     ExitCode, Failure,
     console::{self},
-    output::{CliOutput, Printed},
+    output::{CliOutput, OutputError, Printed},
 };
 use quorate_client::ClusterAccess;
 use quorate_config::{ReplaySpeed, bootstrap::ClusterLayout};
@@ -183,23 +183,17 @@ async fn run_cluster(
         Err(error) => return Err(dev_failure(error)),
     };
 
+    let mut console = None;
     let mut ready_file_result = Ok(());
-    let console = match &ready {
-        Some(info) => start_console(&arguments.data_dir, info, output).await,
-        None => None,
-    };
-    if let (Some(path), Some(info)) = (&arguments.ready_file, &ready) {
-        ready_file_result = write_ready_file(path, info);
-    }
-    while output_error.is_none() && ready_file_result.is_ok() {
-        tokio::select! {
-            update = cluster.next() => {
-                if let Err(error) = printer.print_update(&update) {
-                    output_error = Some(error);
-                }
-            }
-            _ = interrupted.wait_for(|interrupted| *interrupted) => break,
+    if let Some(info) = &ready {
+        console = start_console(&arguments.data_dir, info, output).await;
+        if let Some(path) = &arguments.ready_file {
+            ready_file_result = write_ready_file(path, info);
         }
+    }
+    let has_started_cleanly = output_error.is_none() && ready_file_result.is_ok();
+    if has_started_cleanly {
+        output_error = print_until_interrupted(&mut cluster, &mut printer, &mut interrupted).await.err();
     }
 
     drop(console);
@@ -209,6 +203,20 @@ async fn run_cluster(
     match output_error {
         Some(error) => Err(error.into()),
         None => Ok(ExitCode::Done),
+    }
+}
+
+/// Prints the cluster's events until `interrupted` is set or printing fails.
+async fn print_until_interrupted(
+    cluster: &mut DevCluster,
+    printer: &mut show::DevEventPrinter,
+    interrupted: &mut watch::Receiver<bool>,
+) -> Result<(), OutputError> {
+    loop {
+        tokio::select! {
+            update = cluster.next() => printer.print_update(&update)?,
+            _ = interrupted.wait_for(|interrupted| *interrupted) => return Ok(()),
+        }
     }
 }
 

@@ -152,14 +152,9 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let telemetry = telemetry::init(&telemetry).map_err(Failure::config_error)?;
     let api = ApiListener::open(&arguments.listener.config(), arguments.listen);
     let api = api.map_err(Failure::config_error)?;
-    // The socket stays open while the relay switches to new replicas, so that clients wait and are not refused.
-    let mut sockets = Vec::new();
-    for port in [arguments.listen.port()].into_iter().chain(arguments.grpc_port) {
-        let socket = server::listen(SocketAddr::new(arguments.listen.ip(), port))
-            .await
-            .map_err(Failure::operation_error)?;
-        sockets.push(socket.into_std().map_err(Failure::operation_error)?);
-    }
+    // The sockets stay open while the relay switches to new replicas, so that clients wait and are not
+    // refused.
+    let sockets = open_sockets(arguments.listen, arguments.grpc_port).await?;
     let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
     // Each iteration runs a relay for one list of replicas, until a new root changes it or the process exits.
     let status = loop {
@@ -205,6 +200,20 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     }
     telemetry.shutdown().await;
     Ok(ExitCode::Done)
+}
+
+/// Listens at `address`, and also on the gRPC port of the same host if there is one.
+async fn open_sockets(
+    address: SocketAddr,
+    grpc_port: Option<u16>,
+) -> Result<Vec<std::net::TcpListener>, Failure> {
+    let mut sockets = Vec::new();
+    for port in [address.port()].into_iter().chain(grpc_port) {
+        let socket =
+            server::listen(SocketAddr::new(address.ip(), port)).await.map_err(Failure::operation_error)?;
+        sockets.push(socket.into_std().map_err(Failure::operation_error)?);
+    }
+    Ok(sockets)
 }
 
 fn log_recovery(recovery: &QueueRecovery) {

@@ -46,12 +46,12 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
     let mut on_call = on_call_in_file.clone();
     on_call.page_after = arguments.page_after.unwrap_or(on_call_in_file.page_after);
-    // A replica that has left the committee must still hand over its last epoch's final record to the next
-    // committee. So that error is kept until logging has started, while any other one ends the process now.
     let participation = match Participation::read(&config) {
+        Ok(participation) => Ok(participation),
+        // This replica has left the committee, and must still hand over its last epoch's final record to the
+        // next one. `refuse_start` does that below, once logging has started.
         Err(left @ ReplicaError::Left { .. }) => Err(left),
         Err(error) => return Err(replica_failure(error)),
-        Ok(participation) => Ok(participation),
     };
     let telemetry = telemetry::init(&telemetry::TelemetryConfig {
         log_format: config.log,

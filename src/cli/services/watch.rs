@@ -157,11 +157,7 @@ impl WatchArgs {
         if let Some(path) = &self.beside {
             let flags = ReplicaFlags { config: Some(path.clone()), ..ReplicaFlags::default() };
             let config = ReplicaConfig::resolve(flags).map_err(Failure::config_error)?;
-            // With TLS, the URL needs the name in the certificate, which only `--metrics-to` can provide.
-            let has_tls = config.entrance.tls.is_some();
-            let local_url =
-                if has_tls { metrics_to.clone() } else { Some(format!("http://{}", config.http)) };
-            replica = replica.or(local_url);
+            replica = replica.or_else(|| local_replica_url(&config, metrics_to.as_deref()));
             metrics_to = metrics_to.or(replica.clone());
             std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
             report_file = Some(config.data_dir.join(REPORT_FILE));
@@ -211,4 +207,11 @@ impl WatchArgs {
             }
         }
     }
+}
+
+/// Returns the URL of the replica on this machine. With TLS, it needs the name in the certificate, which only
+/// `metrics_to` can provide.
+fn local_replica_url(config: &ReplicaConfig, metrics_to: Option<&str>) -> Option<String> {
+    let has_tls = config.entrance.tls.is_some();
+    if has_tls { metrics_to.map(str::to_owned) } else { Some(format!("http://{}", config.http)) }
 }

@@ -179,18 +179,10 @@ fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
 fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport, Failure> {
     let file = WatchFile::read(path).map_err(Failure::config_error)?;
     file.check_delivery().map_err(Failure::config_error)?;
-    let refused = |error: &(dyn std::error::Error + 'static)| {
-        format!("`quorate watch` would refuse this file on this machine: {}", error_chain(error))
-    };
+
     let mut notes = Vec::new();
     let mut warnings = Vec::new();
-    match file.read_delivery() {
-        // Without an engine there are no pipelines to page for, so no destination is needed.
-        Ok(delivery) if delivery.has_destinations() || file.engines.is_empty() => {}
-        Ok(_) => warnings
-            .push("it has no destination, so a page reaches nobody without --webhook-url-file".to_owned()),
-        Err(error) => warnings.push(refused(&error)),
-    }
+    warnings.extend(delivery_warning(&file));
     if file.engines.is_empty() && file.prometheus.is_none() {
         notes.push(
             "it has no [[engine]], so its names were not checked; `quorate scan --config` does that"
@@ -199,16 +191,11 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
     }
     runtime::run_async(async {
         let listener = ApiListener::open(&file.listener, file.http.unwrap_or(DEFAULT_WATCH_ADDRESS));
-        warnings.extend(listener.err().map(|error| refused(&error)));
-        let login_errors =
-            Vec::from_iter(file.engines.iter().filter_map(|engine| engine.source.open().err()));
-        warnings.extend(login_errors.iter().map(|error| refused(error)));
-        if asks_engines && login_errors.is_empty() {
-            warnings.extend(check_names(&file).await);
-        }
+        warnings.extend(listener.err().map(|error| watcher_refusal(&error)));
+        warnings.extend(engine_warnings(&file, asks_engines).await);
         if let Some(settings) = &file.prometheus {
             match settings.open() {
-                Err(error) => warnings.push(refused(&error)),
+                Err(error) => warnings.push(watcher_refusal(&error)),
                 Ok(client) if asks_engines => {
                     let (results, failures) = check_queries(settings, &client).await;
                     notes.extend(results);
@@ -220,6 +207,34 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
         Ok(())
     })?;
     Ok(ConfigCheckReport::new(path, "watcher", notes, warnings))
+}
+
+/// Returns a warning if the watcher's destinations are unusable, or if it needs one and has none.
+fn delivery_warning(file: &WatchFile) -> Option<String> {
+    let delivery = match file.read_delivery() {
+        Ok(delivery) => delivery,
+        Err(error) => return Some(watcher_refusal(&error)),
+    };
+    // Without an engine there are no pipelines to page for, so no destination is needed.
+    let lacks_destination = !file.engines.is_empty() && !delivery.has_destinations();
+    lacks_destination
+        .then(|| "it has no destination, so a page reaches nobody without --webhook-url-file".to_owned())
+}
+
+/// Returns a warning for each engine whose login is unusable. If there is none and it `asks_engines`, the
+/// warnings are about names that match no pipeline.
+async fn engine_warnings(file: &WatchFile, asks_engines: bool) -> Vec<String> {
+    let login_errors = file.engines.iter().filter_map(|engine| engine.source.open().err());
+    let mut warnings = Vec::from_iter(login_errors.map(|error| watcher_refusal(&error)));
+    if warnings.is_empty() && asks_engines {
+        warnings.extend(check_names(file).await);
+    }
+    warnings
+}
+
+/// Returns the warning for an error with which `quorate watch` would not start.
+fn watcher_refusal(error: &(dyn std::error::Error + 'static)) -> String {
+    format!("`quorate watch` would refuse this file on this machine: {}", error_chain(error))
 }
 
 /// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a

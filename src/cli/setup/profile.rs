@@ -13,6 +13,7 @@ use quorate_client::{
     profile::{DEFAULT_PROFILE, Profile, is_profile_file, profile_directory, profile_path},
 };
 use quorate_config::signer::Signer;
+use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::durable::replace_file;
 use quorate_types::Digest;
 
@@ -91,23 +92,7 @@ fn create(
         return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
     }
 
-    let key = access.operator_key.as_deref().map(Signer::open).transpose()?;
-    let uses_root_addresses = replicas.is_empty() && has_api_addresses(&root);
-    match key {
-        Some(key) if root.operators().find_by_key(key.public().id()).is_none() => {
-            output.warn(
-                "this root lists no operator with that key, so the key works only if a later root does; prefer the \
-                 newest root, which also finds the replicas if the first ones are lost",
-            )?;
-        }
-        None if uses_root_addresses => {
-            return Err(usage("the replicas in this root require key authentication; pass --operator-key"));
-        }
-        Some(_) | None => {}
-    }
-    if replicas.is_empty() && !has_api_addresses(&root) {
-        output.warn("the root has no API addresses and --replica is not given, so the profile uses those of `quorate dev`")?;
-    }
+    check_access(&root, access.operator_key.as_deref(), &replicas, output)?;
 
     // The profile is used from any working directory, so its paths must be absolute.
     let absolute =
@@ -129,6 +114,38 @@ fn create(
         Failure::operation_error(anyhow::anyhow!("cannot write {}: {error}", path.display()))
     })?;
     Ok(output.event(&describe(path)?)?)
+}
+
+/// Checks that a profile with this root, key and list of replicas can reach its cluster. A missing key that
+/// is needed is an error, and other problems are warnings.
+fn check_access(
+    root: &VerifiedRoot,
+    key_file: Option<&Path>,
+    replicas: &[String],
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let key = key_file.map(Signer::open).transpose()?;
+    let is_key_unlisted =
+        key.as_ref().is_some_and(|key| root.operators().find_by_key(key.public().id()).is_none());
+    if is_key_unlisted {
+        output.warn(
+            "this root lists no operator with that key, so the key works only if a later root does; prefer the \
+             newest root, which also finds the replicas if the first ones are lost",
+        )?;
+    }
+    if !replicas.is_empty() {
+        return Ok(());
+    }
+
+    // Without `--replica`, the addresses come from the root.
+    if !has_api_addresses(root) {
+        output.warn("the root has no API addresses and --replica is not given, so the profile uses those of `quorate dev`")?;
+    } else if key.is_none() {
+        let error =
+            anyhow::anyhow!("the replicas in this root require key authentication; pass --operator-key");
+        return Err(Failure::usage_error(error));
+    }
+    Ok(())
 }
 
 fn describe(file: &Path) -> Result<ProfileLine, Failure> {

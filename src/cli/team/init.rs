@@ -120,13 +120,7 @@ pub(crate) async fn run(
     let watch_file =
         flags.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
     let watched = watch_file.as_ref().map(|watch_file| find_engine(watch_file, starter)).transpose()?;
-    // Without `--url`, the agent gets the login of the watcher that is taken over.
-    let engine = match watched.map(|watched| &watched.source.route) {
-        Some(EngineRoute::Url(access)) if starter.has_remedies() && flags.access.url.is_none() => {
-            watchers_access(access.clone())
-        }
-        Some(_) | None => flags.access.engine_access(starter)?,
-    };
+    let engine = agent_access(starter, flags, watched)?;
     let watcher = flags.watcher_setup(starter, watch_file.as_ref(), watched);
     let has_watcher = watcher.is_some();
     let settings = TeamSettings {
@@ -150,14 +144,7 @@ pub(crate) async fn run(
     if may_be_for_agent && has_policies {
         remove_watcher_without_pipelines(&directory, output).await?;
     }
-    if output.format() == OutputFormat::Human
-        && let Some(path) = directory.watch_config()
-    {
-        // A failed scan is only a warning: the directory is complete, and the watcher will page about it.
-        if let Err(failure) = scan::print_engines(&path, output).await {
-            output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
-        }
-    }
+    print_first_scan(&directory, output).await?;
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
 
@@ -183,6 +170,36 @@ pub(crate) async fn run(
     })?;
     print_how_to_select(&directory, output)?;
     Ok(ExitCode::Done)
+}
+
+/// Shows a person what the team's watcher, if there is one, finds in the engine. A failed scan is only a
+/// warning: the directory is complete, and the watcher will page about it.
+async fn print_first_scan(directory: &TeamDirectory, output: CliOutput) -> Result<(), Failure> {
+    if output.format() != OutputFormat::Human {
+        return Ok(());
+    }
+    let Some(path) = directory.watch_config() else { return Ok(()) };
+    if let Err(failure) = scan::print_engines(&path, output).await {
+        output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
+    }
+    Ok(())
+}
+
+/// Returns how the agent reaches the engine. Without `--url`, a starter with remedies uses the login of the
+/// watcher that is taken over, whose engine is `watched`. Otherwise the flags decide.
+fn agent_access(
+    starter: Starter,
+    flags: &TeamFlags,
+    watched: Option<&EngineSettings>,
+) -> Result<EngineAccess, Failure> {
+    let may_reuse_login = starter.has_remedies() && flags.access.url.is_none();
+    if may_reuse_login
+        && let Some(watched) = watched
+        && let EngineRoute::Url(access) = &watched.source.route
+    {
+        return Ok(watchers_access(access.clone()));
+    }
+    flags.access.engine_access(starter)
 }
 
 /// Deletes the watcher's file if its login sees no pipelines.
@@ -292,43 +309,61 @@ impl ConnectionFlags {
         if let Some(url) = self.url.as_ref().filter(|url| url.contains('@')) {
             HttpClient::new().check_address(url).map_err(Failure::usage_error)?;
         }
-        let secret = self.login.secret_file().map(SecretSource::File);
-        let has_login = secret.is_some()
-            || self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));
-        let has_secret = has_login || self.header_file.is_some();
-        let allows_http = self.login.in_clear;
-        let names_cluster =
-            self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
+        if let Some(problem) = self.route_problem(starter).or_else(|| self.login_problem(starter)) {
+            return Err(Failure::usage_error(anyhow!("{problem}")));
+        }
+        let access = EngineAccess {
+            url: self.url.clone(),
+            user: self.login.user.clone(),
+            secret: self.login.secret_file().map(SecretSource::File).map(Into::into),
+            ca_file: self.login.engine_ca.clone(),
+            header_file: self.header_file.clone(),
+            namespace: self.namespace.clone(),
+            allows_http: self.login.in_clear,
+            kubeconfig: self.kubeconfig.clone(),
+            kube_context: self.kube_context.clone(),
+        };
+        Ok(access.with_login_from_url())
+    }
+
+    /// Returns a message if the flags do not fit how the starter's engine is reached: by URL or through
+    /// Kubernetes.
+    fn route_problem(&self, starter: Starter) -> Option<&'static str> {
+        if matches!(starter, Starter::Argo | Starter::Kubernetes) && self.url.is_some() {
+            return Some("this engine takes no --url, because it is reached through --kubeconfig");
+        }
         // Airflow, Prefect and Dagster, whose starters have remedies, are reached only by URL.
         let needs_url = starter.has_remedies();
-        let usage = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
-        match (starter, &self.url) {
-            (Starter::Argo | Starter::Kubernetes, Some(_)) => {
-                usage("this engine takes no --url, because it is reached through --kubeconfig")
-            }
-            (_, None) if needs_url => usage("this engine needs --url, or a watcher's file as --config"),
-            _ if needs_url && names_cluster => usage(
-                "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
-            ),
-            (Starter::Airflow, _) if !has_login => {
-                usage("Airflow needs a login: --user with --password-file, or --engine-token-file")
-            }
-            (_, Some(url)) if has_secret && !allows_http && !is_confidential(url) => usage(
-                "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
-            ),
-            (_, url) => Ok(EngineAccess {
-                url: url.clone(),
-                user: self.login.user.clone(),
-                secret: secret.map(Into::into),
-                ca_file: self.login.engine_ca.clone(),
-                header_file: self.header_file.clone(),
-                namespace: self.namespace.clone(),
-                allows_http,
-                kubeconfig: self.kubeconfig.clone(),
-                kube_context: self.kube_context.clone(),
-            }
-            .with_login_from_url()),
+        if needs_url && self.url.is_none() {
+            return Some("this engine needs --url, or a watcher's file as --config");
         }
+        let names_cluster =
+            self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
+        if needs_url && names_cluster {
+            return Some(
+                "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
+            );
+        }
+        None
+    }
+
+    /// Returns a message if a needed login is missing, or if a secret would be sent unencrypted.
+    fn login_problem(&self, starter: Starter) -> Option<&'static str> {
+        let has_login_in_url =
+            self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));
+        let has_login = self.login.secret_file().is_some() || has_login_in_url;
+        if starter == Starter::Airflow && !has_login {
+            return Some("Airflow needs a login: --user with --password-file, or --engine-token-file");
+        }
+        let has_secret = has_login || self.header_file.is_some();
+        let is_unencrypted = self.url.as_ref().is_some_and(|url| !is_confidential(url));
+        let allows_http = self.login.in_clear;
+        if has_secret && is_unencrypted && !allows_http {
+            return Some(
+                "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
+            );
+        }
+        None
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
 };
 use quorate_api::watcher::REPORT_FILE;
 use quorate_client::{ClusterAccess, profile::Profile};
+use quorate_config::ReplicaConfig;
 use quorate_runtime::{
     durable::replace_private_file,
     lifecycle::{notify_ready, wait_for_shutdown_request},
@@ -62,19 +63,8 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     let config = directory.replica_config()?;
-    let needs_credentials = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
-    // Without `--metrics-to`, metrics are posted to the replica over plain HTTP and without a token.
-    let would_refuse_metrics = needs_credentials && arguments.metrics_to.is_none();
-    if would_refuse_metrics && needs_polling(&directory) {
-        let error = anyhow::anyhow!(
-            "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
-        );
-        return Err(Failure::config_error(error)
-            .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
-    }
-    // The watcher still pages, but the policies that act on its gauges (the remedies) get no data.
-    if would_refuse_metrics && directory.watch_config().is_some() {
-        output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
+    if arguments.metrics_to.is_none() {
+        check_default_metrics_url(&directory, &config, output)?;
     }
 
     announce_watcher(&directory, &config.data_dir).map_err(Failure::operation_error)?;
@@ -109,6 +99,31 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     supervisor.stop().await?;
     telemetry.shutdown().await;
     result
+}
+
+/// Checks that the replica accepts metrics over plain HTTP and without a token, as they are posted without
+/// `--metrics-to`. If not, that is an error for polled metrics, and a warning for the watcher's gauges.
+fn check_default_metrics_url(
+    directory: &TeamDirectory,
+    config: &ReplicaConfig,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let needs_credentials = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
+    if !needs_credentials {
+        return Ok(());
+    }
+    if needs_polling(directory) {
+        let error = anyhow::anyhow!(
+            "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
+        );
+        return Err(Failure::config_error(error)
+            .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
+    }
+    // The watcher still pages, but the policies that act on its gauges (the remedies) get no data.
+    if directory.watch_config().is_some() {
+        output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
+    }
+    Ok(())
 }
 
 impl UpArgs {

@@ -104,15 +104,7 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
         return analyze_directory(arguments, &detector, output);
     }
 
-    let is_input =
-        |path: &Path| path.canonicalize().is_ok_and(|path| input.canonicalize().ok() == Some(path));
-    for (flag, path) in [("--out", &arguments.out), ("--report", &arguments.report)] {
-        if path.as_deref().is_some_and(is_input) {
-            let error =
-                anyhow!("--in and {flag} are the same file: the result would overwrite the recording");
-            return Err(Failure::usage_error(error));
-        }
-    }
+    check_input_is_kept(arguments)?;
 
     let mut chart = arguments.report.as_ref().map(|path| (path, RecordingChart::default()));
     let on_sample = |sample, verdict: &_| {
@@ -128,20 +120,33 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
         write_report(path, &format!("Findings in {}", file_name(input)), &chart.render(&summary))?;
     }
 
-    let Some(out) = &arguments.out else {
-        output.event(&scored)?;
-        return Ok(ExitCode::Done);
-    };
-    // Nothing else may follow the table on standard output.
-    if is_stdout(out) {
-        output.document(&table)?;
-        return Ok(ExitCode::Done);
+    match &arguments.out {
+        // The table is the only output, because nothing else may follow it there.
+        Some(out) if is_stdout(out) => output.document(&table)?,
+        Some(out) => {
+            fs::write(out, table)
+                .with_context(|| format!("cannot write {}", out.display()))
+                .map_err(Failure::operation_error)?;
+            output.event(&scored)?;
+        }
+        None => output.event(&scored)?,
     }
-    fs::write(out, table)
-        .with_context(|| format!("cannot write {}", out.display()))
-        .map_err(Failure::operation_error)?;
-    output.event(&scored)?;
     Ok(ExitCode::Done)
+}
+
+/// Fails if `--out` or `--report` would overwrite the input.
+fn check_input_is_kept(arguments: &AnalyzeArgs) -> Result<(), Failure> {
+    let input = &arguments.input;
+    let is_input =
+        |path: &Path| path.canonicalize().is_ok_and(|path| input.canonicalize().ok() == Some(path));
+    for (flag, path) in [("--out", &arguments.out), ("--report", &arguments.report)] {
+        if path.as_deref().is_some_and(is_input) {
+            let error =
+                anyhow!("--in and {flag} are the same file: the result would overwrite the recording");
+            return Err(Failure::usage_error(error));
+        }
+    }
+    Ok(())
 }
 
 /// Scores every recording in a directory. It fails at the end if any could not be scored.

@@ -212,16 +212,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         .context("cannot start a shell to run the --plant command")
         .map_err(Failure::operation_error)?;
 
-    // The loop blocks this thread, so another one waits for Ctrl-C and stops the plant.
-    let stopper = plant.stop_handle();
-    std::thread::spawn(move || {
-        run_async(async {
-            wait_for_shutdown_request().await;
-            stopper.stop();
-            // The main thread reports how far the loop got and then exits the process.
-            std::future::pending::<Result<(), Failure>>().await
-        })
-    });
+    stop_on_shutdown_request(&plant);
     let no_recorded_start = None;
     run_and_print(
         arguments,
@@ -232,6 +223,19 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         output,
     )?;
     Ok(ExitCode::Done)
+}
+
+/// Starts a thread that stops the plant on Ctrl-C, because the backtest blocks the main thread.
+fn stop_on_shutdown_request(plant: &ProcessPlant) {
+    let stopper = plant.stop_handle();
+    std::thread::spawn(move || {
+        run_async(async {
+            wait_for_shutdown_request().await;
+            stopper.stop();
+            // The main thread reports how far the loop got and then exits the process.
+            std::future::pending::<Result<(), Failure>>().await
+        })
+    });
 }
 
 /// Runs the control loop against a simulated system (the plant), and returns its result. Prints each finding,

@@ -101,15 +101,14 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
     output.human_line(summary)?;
     output.record(&json!({"summary": {"events": event_count, "runs": runs, "datasets": datasets, "hazards": hazard_count, "flaws": flaws}}))?;
 
+    if !arguments.check {
+        return Ok(ExitCode::Done);
+    }
     let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
-    if arguments.check && is_incomplete {
+    if is_incomplete {
         output.human_line(
             "the check fails, because part of the input was skipped and could contain a hazard",
         )?;
     }
-    Ok(if arguments.check && (hazard_count > 0 || is_incomplete) {
-        ExitCode::Degraded
-    } else {
-        ExitCode::Done
-    })
+    Ok(if hazard_count > 0 || is_incomplete { ExitCode::Degraded } else { ExitCode::Done })
 }

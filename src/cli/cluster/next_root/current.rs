@@ -9,7 +9,7 @@ use crate::{
     output::CliOutput,
 };
 use quorate_api::OutdatedAgents;
-use quorate_client::{ClusterConnection, ClusterTopology, files::read_root};
+use quorate_client::{ClusterConnection, ClusterTopology, OperatorClient, files::read_root};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot, rules::Rules};
 
@@ -58,32 +58,34 @@ async fn fetch_current_epoch(
     let around = client.fetch_topology(&root, output.progress().of_responses()).await;
     let mut rules = root.root().rules;
     let mut policies = None;
-    // The policies also state the rules version, which a cluster's first root does not record.
-    if rules.is_none() || draft_rules.is_some_and(|draft| is_upgrade(rules, draft)) {
-        let ignore_progress = |_: &str, _: &_| {};
-        // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
-        let served = client
-            .with_extended_deadline(RULES_FETCH_TIMEOUT)
-            .await_policies(&root, accept_any, ignore_progress)
-            .await
-            .ok();
-        let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
-        policies = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
+    let is_draft_newer = draft_rules.is_some_and(|draft| is_upgrade(rules, draft));
+    // A cluster's first root does not record the rules version, but the policies do.
+    if rules.is_none() || is_draft_newer {
+        policies = try_fetch_policies(&client, &root).await;
         let known_rules = rules.or(policies.as_ref().map(|genesis| genesis.rules.number()));
         rules = rules_or_lower_bound(known_rules, draft_rules, &root, output)?;
     }
 
     let needs_new_agents = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
-    let outdated = match draft_rules {
-        Some(draft_rules) if needs_new_agents(draft_rules) && is_upgrade(rules, draft_rules) => Some(
-            client
-                .with_extended_deadline(RULES_FETCH_TIMEOUT)
-                .fetch_outdated_agents(&root, draft_rules)
-                .await,
-        ),
-        Some(_) | None => None,
-    };
+    let mut outdated = None;
+    if let Some(draft_rules) = draft_rules
+        && is_upgrade(rules, draft_rules)
+        && needs_new_agents(draft_rules)
+    {
+        let client = client.with_extended_deadline(RULES_FETCH_TIMEOUT);
+        outdated = Some(client.fetch_outdated_agents(&root, draft_rules).await);
+    }
     Ok(CurrentEpoch { root, around, rules, outdated, policies })
+}
+
+/// Fetches the policies in force. Any error gives `None`, because a cluster that has lost most of its
+/// replicas must still be able to get a new root.
+async fn try_fetch_policies(client: &OperatorClient, root: &VerifiedRoot) -> Option<Genesis> {
+    let ignore_progress = |_: &str, _: &_| {};
+    let client = client.with_extended_deadline(RULES_FETCH_TIMEOUT);
+    let served = client.await_policies(root, accept_any, ignore_progress).await.ok()?;
+    let file = PolicyFile::parse("the policies in force", &served.text).ok()?;
+    file.genesis(&GenesisDefaults::default()).ok()
 }
 
 /// Reads the current epoch offline from `root_file` if given, otherwise from the replicas.

@@ -190,16 +190,7 @@ impl RootProposal {
         next: &Root,
     ) -> Self {
         let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
-        // A first root contains no addresses. If no replica has reported an address either, use the one in
-        // the draft.
-        let address = |index: usize, old: &RootReplica| {
-            let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
-            let reported = reported.get(index).filter(|address| !address.is_empty()).cloned();
-            old.address.clone().or(reported).or_else(drafted).unwrap_or_default()
-        };
-        let addresses: Vec<String> =
-            before.replicas.iter().enumerate().map(|(index, old)| address(index, old)).collect();
-        let before = CommitteeSummary::from_root(before, &addresses);
+        let before = CommitteeSummary::from_root(before, &current_addresses(before, reported, next));
         let after = CommitteeSummary::from_root(next, &[]);
 
         let mut changes = describe_changes(&before, &after);
@@ -237,6 +228,19 @@ impl RootProposal {
     }
 }
 
+/// Returns the peer address of each replica of the `current` root. A first root contains none, so the
+/// fallbacks are the address that the replicas have `reported`, then the one in the `draft`, and then an
+/// empty string.
+fn current_addresses(current: &Root, reported: &[String], draft: &Root) -> Vec<String> {
+    let address = |index: usize, replica: &RootReplica| {
+        let reported = reported.get(index).filter(|address| !address.is_empty());
+        let same_in_draft = draft.replicas.iter().find(|drafted| drafted.ed25519 == replica.ed25519);
+        let drafted = same_in_draft.and_then(|drafted| drafted.address.as_ref());
+        replica.address.as_ref().or(reported).or(drafted).cloned().unwrap_or_default()
+    };
+    current.replicas.iter().enumerate().map(|(index, replica)| address(index, replica)).collect()
+}
+
 /// Returns one line for each difference between two committees.
 fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
@@ -265,26 +269,32 @@ fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<
         changes.push(format!("consensus protocol: {before} -> {after}"));
     }
 
-    // A parameter is `None` if the root does not set it.
-    let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
+    changes.extend(describe_parameter_changes(&before.parameters, &after.parameters));
+    if before.until != after.until {
+        changes.push(format!("valid until: {} -> {}", before.until, after.until));
+    }
+    changes
+}
+
+/// Returns a line for each parameter that `after` sets to a new value. One that it leaves unset gets none.
+fn describe_parameter_changes(before: &EpochParameters, after: &EpochParameters) -> Vec<String> {
+    let mut changes = Vec::new();
+    let EpochParameters { window, series_limit, checkpoint_interval } = *after;
     if let Some(window) = window
-        && before.parameters.window != Some(window)
+        && before.window != Some(window)
     {
         changes
             .push(format!("windows of {}, with the default timing for that length", format_duration(window)));
     }
     if let Some(limit) = series_limit
-        && before.parameters.series_limit != Some(limit)
+        && before.series_limit != Some(limit)
     {
         changes.push(format!("reports of at most {limit} series"));
     }
     if let Some(interval) = checkpoint_interval
-        && before.parameters.checkpoint_interval != Some(interval)
+        && before.checkpoint_interval != Some(interval)
     {
         changes.push(format!("a checkpoint every {interval} heights"));
-    }
-    if before.until != after.until {
-        changes.push(format!("valid until: {} -> {}", before.until, after.until));
     }
     changes
 }

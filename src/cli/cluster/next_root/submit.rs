@@ -26,17 +26,7 @@ pub(super) async fn submit(
         return submit_standby_root(&envelope, &replicas, output).await;
     }
     let ClusterConnection { client, root, .. } = replicas;
-    // If the command is repeated, the root is already in force, and would not verify as its own successor.
-    let is_already_current = Envelope::from_json(&bytes)
-        .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == root.committee().root());
-    let next = if is_already_current {
-        root.clone()
-    } else {
-        VerifiedRoot::verify_successor(root.as_predecessor(), &bytes).map_err(|error| {
-            Failure::refusal_error(anyhow::anyhow!("{}: {error}", file.display()))
-                .with_hint("run `quorate cluster propose` to see the current epoch and who must sign")
-        })?
-    };
+    let next = verify_next_root(file, &bytes, &root)?;
 
     let mut refusals = RefusalBuffer::new(output);
     // On success, this is the number of replicas that serve the new root.
@@ -45,20 +35,7 @@ pub(super) async fn submit(
     } else {
         client.submit_root(&root, &next, refusals.buffering_callback()).await
     };
-    let served_by = served_by.map_err(|error| {
-        // Each replica adopts a recovery root by itself, so a failed submission may have reached only some.
-        let may_have_split =
-            next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
-        let failure = Failure::from(error);
-        if may_have_split {
-            failure.with_hint(
-                "run `quorate status`: the replicas that closed the epoch may have adopted this root \
-                     while the other replicas have not (docs/recovery.md)",
-            )
-        } else {
-            failure
-        }
-    })?;
+    let served_by = served_by.map_err(|error| submission_failure(error, &next))?;
     refusals.print();
     output.event(&EpochStartedEvent {
         epoch: next.committee().epoch(),
@@ -66,6 +43,34 @@ pub(super) async fn submit(
         asked: client.replica_count(),
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Converts the error of submitting `next` into a failure, with a hint if the committee may now be split.
+fn submission_failure(error: OperatorClientError, next: &VerifiedRoot) -> Failure {
+    // Each replica adopts a recovery root by itself, so a failed submission may have reached only some.
+    let may_have_split =
+        next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
+    if !may_have_split {
+        return error.into();
+    }
+    Failure::from(error).with_hint(
+        "run `quorate status`: the replicas that closed the epoch may have adopted this root while the \
+         other replicas have not (docs/recovery.md)",
+    )
+}
+
+/// Verifies that `bytes`, the content of `file`, is the successor of the `current` root, or that root itself.
+fn verify_next_root(file: &Path, bytes: &[u8], current: &VerifiedRoot) -> Result<VerifiedRoot, Failure> {
+    let is_already_current = Envelope::from_json(bytes)
+        .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == current.committee().root());
+    if is_already_current {
+        // The command was repeated. The root would not verify as its own successor.
+        return Ok(current.clone());
+    }
+    VerifiedRoot::verify_successor(current.as_predecessor(), bytes).map_err(|error| {
+        Failure::refusal_error(anyhow::anyhow!("{}: {error}", file.display()))
+            .with_hint("run `quorate cluster propose` to see the current epoch and who must sign")
+    })
 }
 
 /// Submits a standby root (a pre-signed next root that takes effect later). Waits until the replicas have

@@ -28,7 +28,7 @@ use quorate_explain::{
     text::format_elapsed,
 };
 use quorate_runtime::clock::wall_clock;
-use quorate_types::Millis;
+use quorate_types::{Millis, UnixMillis};
 
 /// How long to wait for the replicas to agree on the root and the policies.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -281,21 +281,13 @@ fn check_operators(
 /// Compares this machine's clock with the agreed time, which is current only while the loop runs.
 fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis, report: &mut Report) {
     let next = "synchronize this machine's clock, for example with chrony";
-    // A replica has no agreed time, shown as 0, before the first reports.
-    let mut times: Vec<_> = statuses
-        .iter()
-        .filter(|status| status.not_ready.is_empty() && status.agreed_time_ms.as_millis() > 0)
-        .map(|status| status.agreed_time_ms)
-        .collect();
-    times.sort_unstable();
-    if times.is_empty() || health.level == ServiceLevel::Holding {
+    let Some(agreed) = current_agreed_time(statuses, health) else {
         return report.warn(
             "clock",
             "not checked, because the replicas have no current agreed time",
             "run this again when they are ready",
         );
-    }
-    let agreed = times[times.len() / 2]; // The median.
+    };
     let now = wall_clock();
     // The agreed time advances once per window, so even a correct clock is ahead of it by up to this much.
     let delay = genesis.parameters.window.plus(genesis.parameters.deadline);
@@ -313,4 +305,19 @@ fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis,
         );
     }
     report.otherwise_pass("clock", "this machine and the replicas are close to the agreed time");
+}
+
+/// Returns the median agreed time of the replicas that are ready, or `None` if they have no current one.
+fn current_agreed_time(statuses: &[&StatusSnapshot], health: &Health) -> Option<UnixMillis> {
+    if health.level == ServiceLevel::Holding {
+        return None; // Nothing new is certified, so the agreed time may be old.
+    }
+    // A replica has no agreed time, shown as 0, before the first reports.
+    let mut times: Vec<_> = statuses
+        .iter()
+        .filter(|status| status.not_ready.is_empty() && status.agreed_time_ms.as_millis() > 0)
+        .map(|status| status.agreed_time_ms)
+        .collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).copied()
 }

@@ -71,20 +71,27 @@ pub(super) fn run(
     let certified = loaded.certified.as_deref();
     let mut overridden_by = overridden_policies(&planned.report);
     for (event, plan) in plans {
-        // If several policies tried to change the target, the plan lists those that lost.
-        let overridden = match policy_index(plan) {
-            Some(index) if hidden.contains(&index) => continue,
-            Some(index) => overridden_by.remove(&policies[index].name).unwrap_or_default(),
-            None => Vec::new(),
-        };
-        let due_proposals = &snapshot.restraints.proposals.due;
-        for proposal in due_proposals.iter().filter(|proposal| proposal.id == plan.policy) {
-            let status = ProposalStatus { proposal: proposal.clone(), delay: None };
-            output.event(&ProposalEvent { status: &status })?;
+        let index = policy_index(plan);
+        if index.is_some_and(|index| hidden.contains(&index)) {
+            continue;
         }
+        // If several policies tried to change the target, the plan lists those that lost.
+        let overridden =
+            index.and_then(|index| overridden_by.remove(&policies[index].name)).unwrap_or_default();
+        print_source_proposal(plan, &snapshot, output)?;
         output.event(&PlanExplanation::new(event, plan, &snapshot, &context, overridden, certified))?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Prints the proposal from which the plan was made, if there is one.
+fn print_source_proposal(plan: &Plan, snapshot: &Snapshot<'_>, output: CliOutput) -> Result<(), Failure> {
+    let due_proposals = &snapshot.restraints.proposals.due;
+    for proposal in due_proposals.iter().filter(|proposal| proposal.id == plan.policy) {
+        let status = ProposalStatus { proposal: proposal.clone(), delay: None };
+        output.event(&ProposalEvent { status: &status })?;
+    }
+    Ok(())
 }
 
 /// Returns whether the user selected this one plan, by its digest or with `--plan`.
@@ -355,18 +362,33 @@ impl fmt::Display for PlanExplanation {
 /// Formats each series that the policy reads, using `describe`, which gets the input's index and indicator.
 /// If there are several, each is prefixed with its input name.
 fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> String) -> String {
-    let names: Vec<&str> = match &policy.condition {
-        Condition::Expression { expression, .. } if expression.names().is_empty() => {
-            return "the findings of other policies".to_owned();
+    let Some(names) = input_names(policy) else { return describe(0, &policy.indicator) };
+    let reads_only_findings = matches!(policy.condition, Condition::Expression { .. }) && names.is_empty();
+    if reads_only_findings {
+        return "the findings of other policies".to_owned();
+    }
+    // The first input is the policy's own indicator, and the condition has the others.
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
+    let mut inputs = Vec::new();
+    for (input, (name, indicator)) in names.into_iter().zip(indicators).enumerate() {
+        inputs.push(format!("{name} = {}", describe(input, indicator)));
+    }
+    inputs.join("; ")
+}
+
+/// Returns the names of a policy's inputs, or `None` if it is described by its indicator alone.
+fn input_names(policy: &Policy) -> Option<Vec<&str>> {
+    match &policy.condition {
+        Condition::Expression { expression, .. } => {
+            Some(expression.names().iter().map(String::as_str).collect())
         }
-        Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
         Condition::Capacity(_) | Condition::Goal(_) => {
-            policy.job_series().into_iter().map(<&str>::from).collect()
+            Some(policy.job_series().into_iter().map(<&str>::from).collect())
         }
-        Condition::Failing(_) => vec!["failures since the last success", "successes"],
+        Condition::Failing(_) => Some(vec!["failures since the last success", "successes"]),
         Condition::Detection { detection, .. } => match **detection {
-            DetectorSpec::BurnRate { .. } => vec!["errors", "of"],
-            DetectorSpec::Stall { .. } => vec!["completions", "backlog"],
+            DetectorSpec::BurnRate { .. } => Some(vec!["errors", "of"]),
+            DetectorSpec::Stall { .. } => Some(vec!["completions", "backlog"]),
             DetectorSpec::Novelty
             | DetectorSpec::Holt
             | DetectorSpec::Range
@@ -375,23 +397,14 @@ fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> Stri
             | DetectorSpec::Outlier
             | DetectorSpec::Frozen
             | DetectorSpec::Auto
-            | DetectorSpec::Tuned { .. } => return describe(0, &policy.indicator),
+            | DetectorSpec::Tuned { .. } => None,
         },
         Condition::Threshold { .. }
         | Condition::Brake { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
-        | Condition::Conservation { .. } => {
-            return describe(0, &policy.indicator);
-        }
-    };
-    // The first input is the policy's own indicator, and the condition has the others.
-    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    let mut inputs = Vec::new();
-    for (input, (name, indicator)) in names.into_iter().zip(indicators).enumerate() {
-        inputs.push(format!("{name} = {}", describe(input, indicator)));
+        | Condition::Conservation { .. } => None,
     }
-    inputs.join("; ")
 }
 
 /// Describes whether each part of an expression holds: its comparisons, with their values, and the findings

@@ -14,7 +14,7 @@ use crate::{
     common::{cluster::parse_first_address, connection::AccessFlags, runtime::run_async},
     output::{CliOutput, is_stdout},
 };
-use quorate_client::files::read_document;
+use quorate_client::{ReplicaClient, files::read_document};
 use quorate_documents::plan::Plan;
 use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
 use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, from_strict_json};
@@ -152,19 +152,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     })?;
     let replica = source.access.access_to(source.replica.as_deref()).connect_to_one().await?;
     let url = replica.url();
-    let plans = plans::fetch_recent_plans(&replica).await?;
-    let advice = replica.fetch_shadow_plans().await?;
-    let mut matching = Vec::new();
-    // Advice is a plan from shadow mode, and its body has the same form.
-    for envelope in plans.into_iter().chain(advice) {
-        let body = envelope.unverified_body();
-        let plan: Plan = from_strict_json(body).map_err(|error| {
-            Failure::operation_error(anyhow::anyhow!("{url} returned an invalid plan: {error}"))
-        })?;
-        if name.matches_plan(plan.seq, Digest::of(body)) {
-            matching.push((plan, body.to_vec()));
-        }
-    }
+    let matching = fetch_matching_plans(&replica, &name).await?;
 
     let Some((plan, body)) = matching.first() else {
         return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}")).with_hint(
@@ -189,6 +177,28 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     // If the name selects several plans of a cycle, there is no single plan to compare with.
     let certified = (matching.len() == 1).then(|| body.clone());
     Ok(LoadedBundle { bundle, name: Some(name), certified, bytes })
+}
+
+/// Returns the replica's recent plans and advice that have this name, each with its bytes.
+async fn fetch_matching_plans(
+    replica: &ReplicaClient,
+    name: &PlanName,
+) -> Result<Vec<(Plan, Vec<u8>)>, Failure> {
+    let url = replica.url();
+    let plans = plans::fetch_recent_plans(replica).await?;
+    let advice = replica.fetch_shadow_plans().await?;
+    let mut matching = Vec::new();
+    // Advice is a plan from shadow mode, and its body has the same form.
+    for envelope in plans.into_iter().chain(advice) {
+        let body = envelope.unverified_body();
+        let plan: Plan = from_strict_json(body).map_err(|error| {
+            Failure::operation_error(anyhow::anyhow!("{url} returned an invalid plan: {error}"))
+        })?;
+        if name.matches_plan(plan.seq, Digest::of(body)) {
+            matching.push((plan, body.to_vec()));
+        }
+    }
+    Ok(matching)
 }
 
 #[cfg(test)]

@@ -68,15 +68,7 @@ impl fmt::Display for StatusSummary<'_> {
         // The counts come from the replica with the median progress, so a lagging or lying one cannot skew
         // them.
         let Some((_, median)) = median_status(self.lines) else {
-            writeln!(f, "no replica answers")?;
-            let errors =
-                self.lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
-            errors
-                .take(MAX_PROBLEM_LINES)
-                .try_for_each(|(url, error)| writeln!(f, "      - {url}: {error}"))?;
-            return f.write_str(
-                "      next: check the addresses, that the replicas run, and that your key or token is valid",
-            );
+            return write_no_answer(f, self.lines);
         };
 
         list.to_string().lines().try_for_each(|line| write_clipped(line.to_owned()))?;
@@ -96,4 +88,14 @@ impl fmt::Display for StatusSummary<'_> {
         self.reasons.iter().try_for_each(|reason| write_clipped(format!("    {reason}")))?;
         write!(f, "more: `quorate status --details`, `quorate why NAME`, `quorate history`")
     }
+}
+
+/// Writes the summary of a cluster in which no replica answers, with the first errors.
+fn write_no_answer(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    writeln!(f, "no replica answers")?;
+    let errors = lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
+    for (url, error) in errors.take(MAX_PROBLEM_LINES) {
+        writeln!(f, "      - {url}: {error}")?;
+    }
+    f.write_str("      next: check the addresses, that the replicas run, and that your key or token is valid")
 }

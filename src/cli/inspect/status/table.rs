@@ -193,55 +193,69 @@ const MAX_SECTION_LINES: usize = 40;
 /// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
 /// target mean that a replica is lagging.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    // The key is the target's name, the cycle number of its newest plan, and its mode.
-    let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
-    for status in statuses(lines) {
-        for target in &status.targets {
-            let key = (target.target.as_str(), target.seq.number(), target.mode);
-            let (_, replicas) = targets.entry(key).or_insert((target, Vec::new()));
-            replicas.push(&status.replica);
-        }
-    }
+    let mut reports = group_target_reports(lines);
 
     // In a large fleet, leave out the targets that need no attention.
-    let all = targets.len();
-    if all > MAX_SECTION_LINES {
-        targets.retain(|(.., mode), (_, replicas)| {
-            let all_replicas_agree = replicas.len() == statuses(lines).count();
-            *mode != Mode::Act || !all_replicas_agree
-        });
+    let total = reports.len();
+    if total > MAX_SECTION_LINES {
+        let answered = statuses(lines).count();
+        reports.retain(|report| report.target.mode != Mode::Act || report.replicas.len() != answered);
         writeln!(
             f,
             "targets: {} are active according to all replicas; `-o jsonl` lists them",
-            all - targets.len()
+            total - reports.len()
         )?;
     }
 
-    // If too many still remain, the rest are only counted, by mode.
-    let mut targets = Vec::from_iter(targets);
-    let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
-    if targets.len() > MAX_SECTION_LINES {
-        // Move the plans that wait for approval to the front, so that a stop of the whole fleet cannot hide
-        // them.
-        targets.sort_by_key(|(_, (target, _))| std::cmp::Reverse(target.awaits.is_some()));
-        for ((_, _, mode), _) in targets.drain(MAX_SECTION_LINES..) {
-            *unlisted.entry(mode).or_default() += 1;
-        }
-    }
-
-    for ((name, seq, _), (target, replicas)) in targets {
+    let unlisted = truncate_and_count_by_mode(&mut reports);
+    for TargetReport { target, replicas } in reports {
         let only = format_replica_subset_suffix(&replicas, lines);
+        let name = target.target.as_str();
         let mode = describe_target_mode(target);
         if target.seq == CycleNumber::ZERO {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
-            continue;
+        } else {
+            let seq = target.seq.number();
+            let digest = target.plan.to_string();
+            writeln!(f, "target {name}: plan {seq} ({digest:.SHORT_DIGEST_DIGITS$}), {mode}{only}")?;
         }
-        let digest = target.plan.to_string();
-        writeln!(f, "target {name}: plan {seq} ({digest:.SHORT_DIGEST_DIGITS$}), {mode}{only}")?;
     }
-    unlisted.into_iter().try_for_each(|(mode, count)| {
-        writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", mode_name(mode))
-    })
+    for (mode, count) in unlisted {
+        writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", mode_name(mode))?;
+    }
+    Ok(())
+}
+
+/// A target's status, and the replicas that report the same newest plan and mode for it.
+struct TargetReport<'a> {
+    target: &'a TargetStatus,
+    replicas: Vec<&'a str>,
+}
+
+/// Groups the replicas' statuses of targets by name, newest plan and mode, and sorts them in that order.
+fn group_target_reports(lines: &[ReplicaStatusResult]) -> Vec<TargetReport<'_>> {
+    let mut reports = BTreeMap::new();
+    for status in statuses(lines) {
+        for target in &status.targets {
+            let key = (target.target.as_str(), target.seq.number(), target.mode);
+            let report = reports.entry(key).or_insert(TargetReport { target, replicas: Vec::new() });
+            report.replicas.push(&status.replica);
+        }
+    }
+    reports.into_values().collect()
+}
+
+/// Keeps at most [`MAX_SECTION_LINES`] reports, and returns the number of removed ones in each mode.
+fn truncate_and_count_by_mode(reports: &mut Vec<TargetReport<'_>>) -> BTreeMap<Mode, usize> {
+    let mut removed = BTreeMap::new();
+    if reports.len() > MAX_SECTION_LINES {
+        // Plans that wait for approval move to the front, so that a stop of the whole fleet cannot hide them.
+        reports.sort_by_key(|report| std::cmp::Reverse(report.target.awaits.is_some()));
+        for report in reports.drain(MAX_SECTION_LINES..) {
+            *removed.entry(report.target.mode).or_default() += 1;
+        }
+    }
+    removed
 }
 
 /// Writes the active policies and the signatures for pending changes, grouping replicas that report the same.

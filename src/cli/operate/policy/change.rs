@@ -75,44 +75,44 @@ pub(super) async fn apply(
         output.human_line(coverage)?;
     }
 
-    if !arguments.force
-        && let Some(warning) = wanted.cut_off_warning()
-    {
-        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
-            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
-    }
-    if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
-        if !arguments.force {
-            return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
-                .with_hint("add --force to enable it, or keep its old key until it may act again"));
+    if arguments.force {
+        if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
+            output.warn(warning)?;
         }
-        output.warn(warning)?;
-    }
-    if !arguments.force {
+    } else {
+        refuse_risky_change(&wanted, &session.replicas).await?;
         confirm_removals(&wanted, output).await?;
     }
     output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)
 }
 
+/// Refuses a change that leaves a source without a relay, or enables a disabled proposer.
+async fn refuse_risky_change(wanted: &PolicyChange, replicas: &ClusterConnection) -> Result<(), Failure> {
+    let refuse = |why: String| Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {why}"));
+    if let Some(warning) = wanted.cut_off_warning() {
+        return Err(refuse(warning)
+            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
+    }
+    if let Some(warning) = wanted.warning_on_enabled_proposers(replicas).await? {
+        return Err(
+            refuse(warning).with_hint("add --force to enable it, or keep its old key until it may act again")
+        );
+    }
+    Ok(())
+}
+
 /// Refuses to remove everything, and asks a person at a terminal before other large removals.
 async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
     let refuse = |why: &str| Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {why}"));
-    let new = &wanted.genesis;
-    let removals = wanted.count_removals();
-    let is_file_empty = new.declarations().next().is_none()
-        && new.present_targets().next().is_none()
-        && new.patterns().is_empty();
-    // `beside` has the differences outside policies, such as those in targets.
-    let mut differences = wanted.diff.policies.iter().chain(&wanted.diff.beside);
-    if is_file_empty && differences.any(|entry| entry.kind == DifferenceKind::Removed) {
+    if removes_everything(wanted) {
         return Err(refuse("the file has no policies and no targets")
             .with_hint("`quorate policy show` prints the active ones; to remove them all, add --force"));
     }
 
     // A removal is large if it has many items, or at least half of all and more than one.
     let is_large = |removed: usize, all: usize| removed >= MANY || (removed > 1 && 2 * removed >= all);
-    let [(policies, all_policies), (targets, all_targets)] = removals;
+    let [(policies, all_policies), (targets, all_targets)] = wanted.count_removals();
     if !is_large(policies, all_policies) && !is_large(targets, all_targets) {
         return Ok(());
     }
@@ -125,6 +125,17 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
 
     let is_confirmed = ask_for_yes(format!("{summary}; type yes to sign it: ")).await?;
     if is_confirmed { Ok(()) } else { Err(refuse("you did not confirm it")) }
+}
+
+/// Returns whether the change removes something, and leaves no policy, target or pattern.
+fn removes_everything(wanted: &PolicyChange) -> bool {
+    let new = &wanted.genesis;
+    let is_file_empty = new.declarations().next().is_none()
+        && new.present_targets().next().is_none()
+        && new.patterns().is_empty();
+    // `beside` has the differences outside policies, such as those in targets.
+    let mut differences = wanted.diff.policies.iter().chain(&wanted.diff.beside);
+    is_file_empty && differences.any(|entry| entry.kind == DifferenceKind::Removed)
 }
 
 /// Shows `question` on the terminal, and returns whether the answer is `yes`.

@@ -192,18 +192,9 @@ async fn fetch_series_and_policies(
     needs_policies: bool,
     warnings: &mut Vec<String>,
 ) -> Result<FetchedState, Failure> {
-    let fetch_from = async |replica: Option<&str>| {
-        let client = arguments.access.access_to(replica).connect_to_one().await?;
-        let in_force = if needs_policies {
-            Some(client.with_members(served_genesis(&client.fetch_policies().await?)?).await?)
-        } else {
-            None
-        };
-        Ok::<_, Failure>(FetchedState { in_force, series: Some(client.fetch_series().await?) })
-    };
     // The user named this replica, so its failure is an error.
     if let Some(replica) = &arguments.replica {
-        return fetch_from(Some(replica)).await;
+        return fetch_state(&arguments.access, Some(replica), needs_policies).await;
     }
     let mut last_failure = None;
     let mut candidates: Vec<Option<&str>> =
@@ -212,7 +203,7 @@ async fn fetch_series_and_policies(
         candidates.push(None); // Use the API addresses in the root.
     }
     for replica in candidates {
-        match fetch_from(replica).await {
+        match fetch_state(&arguments.access, replica, needs_policies).await {
             Ok(fetched) => return Ok(fetched),
             Err(failure) => last_failure = Some(failure.to_string()),
         }
@@ -226,34 +217,26 @@ async fn fetch_series_and_policies(
     Ok(FetchedState::default())
 }
 
+/// Fetches the series from one replica, and the policies in force if it `needs_policies`. Without a URL in
+/// `replica`, it uses the API addresses in the root.
+async fn fetch_state(
+    access: &AccessFlags,
+    replica: Option<&str>,
+    needs_policies: bool,
+) -> Result<FetchedState, Failure> {
+    let client = access.access_to(replica).connect_to_one().await?;
+    let in_force = if needs_policies {
+        Some(client.with_members(served_genesis(&client.fetch_policies().await?)?).await?)
+    } else {
+        None
+    };
+    Ok(FetchedState { in_force, series: Some(client.fetch_series().await?) })
+}
+
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
 /// instances is reported once.
 fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let mut unmatched: Vec<&Policy> =
-        instances.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
-    // A `failing` condition counts failures and successes, and an engine exports each counter only after its
-    // first event. So one series for any instance shows that the selectors are right.
-    let has_any_series = |policy: &Policy| {
-        policy.selectors().into_iter().any(|selector| known.matching_series(selector).next().is_some())
-    };
-    let is_failing_condition = |policy: &Policy| matches!(policy.condition, Condition::Failing(_));
-    if instances.iter().any(|policy| is_failing_condition(policy) && has_any_series(policy)) {
-        unmatched.clear();
-    }
-
-    let mut warnings = Vec::new();
-    if let Some(first) = unmatched.first() {
-        let what = match (unmatched.len(), instances.len()) {
-            (1, _) => format!("policy {}", first.name),
-            (count, all) => {
-                format!(
-                    "in {count} of the {all} instances of policy {name}, such as {}, a selector",
-                    first.name
-                )
-            }
-        };
-        warnings.extend(unmatched_selector_warnings(&what, first.selectors(), known));
-    }
+    let mut warnings = unmatched_instance_warnings(name, instances, known);
 
     // Each of these problems is reported only for the first instance that has it.
     let what = format!("policy {name}");
@@ -267,6 +250,35 @@ fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex
     warnings.extend(instances.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
     warnings.extend(instances.iter().find_map(|policy| missing_label_warning(&what, policy, known)));
     warnings
+}
+
+/// Returns warnings about the selectors that match no series, for the first instance that has one.
+fn unmatched_instance_warnings(
+    name: &str,
+    instances: &[Policy],
+    known: &ReportedSeriesIndex<'_>,
+) -> Vec<String> {
+    // A `failing` condition counts failures and successes, and an engine exports each counter only after its
+    // first event. So one series for any instance shows that the selectors are right.
+    let has_any_series = |policy: &Policy| {
+        policy.selectors().into_iter().any(|selector| known.matching_series(selector).next().is_some())
+    };
+    let is_failing_condition = |policy: &Policy| matches!(policy.condition, Condition::Failing(_));
+    if instances.iter().any(|policy| is_failing_condition(policy) && has_any_series(policy)) {
+        return Vec::new();
+    }
+
+    let unmatched: Vec<&Policy> =
+        instances.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
+    let Some(first) = unmatched.first() else { return Vec::new() };
+    let all = instances.len();
+    let what = match unmatched.len() {
+        1 => format!("policy {}", first.name),
+        count => {
+            format!("in {count} of the {all} instances of policy {name}, such as {}, a selector", first.name)
+        }
+    };
+    unmatched_selector_warnings(&what, first.selectors(), known).collect()
 }
 
 /// Returns a warning if the policy's threshold lies inside a histogram bucket, so that the comparison cannot
@@ -426,62 +438,69 @@ fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesInde
 /// Returns a warning if the samples of a policy's series are too far apart for one of its durations, or so far
 /// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
-    const MINUTE_SECONDS: u64 = 60;
-    const HOUR_MINUTES: u64 = 60;
     let selector = &policy.indicator.selector;
     // The shortest time between two samples, in any of the matching series.
     let interval = known.matching_series(selector).filter_map(|series| series.apart).min()?;
     let name = &selector.name;
     let seconds = interval.as_millis() / 1000;
+    let twice = 2 * seconds;
+
+    // Only the first problem is reported.
+    if may_miss_increases(policy, interval, known.lookback) {
+        return Some(format!(
+            "{what} may miss events: samples of {name} arrive {seconds} s apart, and an increase is certain \
+             only if both of its samples lie within `over`; set `over` to at least {twice} s"
+        ));
+    }
+    if policy.silence_duration().is_some_and(|silence| silence <= interval) {
+        return Some(format!(
+            "{what} can fire between two exports: samples of {name} arrive {seconds} s apart; allow a \
+             silence of at least {twice} s"
+        ));
+    }
+    // `hold` is the policy's `for`, which is zero if it is not set.
+    if let Condition::Threshold { hold, .. } = &policy.condition
+        && *hold > Millis::ZERO
+        && *hold < interval
+    {
+        return Some(format!(
+            "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
+             confirm the condition, and samples of {name} arrive {seconds} s apart"
+        ));
+    }
+    let hours = long_learning_hours(policy, seconds)?;
+    Some(format!(
+        "{what} must learn for {hours} h before it can detect anything: samples of {name} arrive {seconds} s \
+         apart"
+    ))
+}
+
+/// Returns whether a threshold's `over` is too short to always contain two samples that are `interval` apart.
+fn may_miss_increases(policy: &Policy, interval: Millis, lookback: Option<Millis>) -> bool {
     // The lookback is how long a sample stays valid. A longer gap separates rare events, and is not the
     // sender's export interval.
-    let is_export_interval = known.lookback.is_some_and(|lookback| interval <= lookback);
-    match &policy.condition {
-        Condition::Threshold { .. }
-            if is_export_interval && policy.over.is_some_and(|over| over < interval.times(2)) =>
-        {
-            Some(format!(
-                "{what} may miss events: samples of {name} arrive {seconds} s apart, and an increase is certain only if \
-             both of its samples lie within `over`; set `over` to at least {} s",
-                2 * seconds
-            ))
-        }
-        _ if policy.silence_duration().is_some_and(|silence| silence <= interval) => Some(format!(
-            "{what} can fire between two exports: samples of {name} arrive {seconds} s apart; allow a silence of at \
-             least {} s",
-            2 * seconds
-        )),
-        // `hold` is the policy's `for`, which is zero if it is not set.
-        Condition::Threshold { hold, .. } if *hold > Millis::ZERO && *hold < interval => Some(format!(
-            "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
-                 confirm the condition, and samples of {name} arrive {seconds} s apart"
-        )),
-        Condition::Detection { detection, .. } if detection.fires_on_single_value() => {
-            let method = if matches!(**detection, DetectorSpec::LevelShift) {
-                DetectionMethod::LevelShift
-            } else {
-                DetectionMethod::Outlier
-            };
-            let learning_minutes = method.warm_up_samples() * seconds / MINUTE_SECONDS;
-            (learning_minutes > HOUR_MINUTES).then(|| {
-                format!(
-                    "{what} must learn for {} h before it can detect anything: samples of {name} arrive \
-                     {seconds} s apart",
-                    learning_minutes / HOUR_MINUTES
-                )
-            })
-        }
-        Condition::Threshold { .. }
-        | Condition::Absence { .. }
-        | Condition::Inactivity { .. }
-        | Condition::Conservation { .. }
-        | Condition::Capacity(_)
-        | Condition::Goal(_)
-        | Condition::Brake { .. }
-        | Condition::Failing(_)
-        | Condition::Detection { .. }
-        | Condition::Expression { .. } => None,
+    let is_export_interval = lookback.is_some_and(|lookback| interval <= lookback);
+    let is_threshold = matches!(policy.condition, Condition::Threshold { .. });
+    is_threshold && is_export_interval && policy.over.is_some_and(|over| over < interval.times(2))
+}
+
+/// Returns the whole hours for which the policy's detector must learn from samples that are
+/// `interval_seconds` apart, if that takes more than an hour. Only detectors that fire on a single value are
+/// checked.
+fn long_learning_hours(policy: &Policy, interval_seconds: u64) -> Option<u64> {
+    const MINUTE_SECONDS: u64 = 60;
+    const HOUR_MINUTES: u64 = 60;
+    let Condition::Detection { detection, .. } = &policy.condition else { return None };
+    if !detection.fires_on_single_value() {
+        return None;
     }
+    let method = if matches!(**detection, DetectorSpec::LevelShift) {
+        DetectionMethod::LevelShift
+    } else {
+        DetectionMethod::Outlier
+    };
+    let minutes = method.warm_up_samples() * interval_seconds / MINUTE_SECONDS;
+    (minutes > HOUR_MINUTES).then_some(minutes / HOUR_MINUTES)
 }
 
 /// Explains why a selector matches no series: no series has its name, none its source, or none its

@@ -17,7 +17,7 @@ use crate::{
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
-use quorate_client::served_genesis;
+use quorate_client::{ClusterConnection, served_genesis};
 use quorate_config::key_file::{parse_raw_public_key, read_public_key};
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
@@ -91,18 +91,8 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
     {
         Vec::from_iter(keys.into_request(target))
     } else {
-        let replicas = &session.replicas;
-        let mut bound =
-            replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
-        let in_force = served_genesis(&replicas.await_policies(accept_any).await?)?;
-        if !in_force.patterns().is_empty() {
-            // Keys are bound to a pattern as a whole. So drop its members, which the signed policies do not
-            // list, and add the placeholder target ID that represents the pattern.
-            bound.retain(|target, _| in_force.target(target).is_some());
-            let patterns = replicas.fetch_patterns().await?.into_iter();
-            bound.extend(patterns.map(|pattern| (stand_in_for(&pattern.names.target), pattern.agents)));
-        }
-        keys.into_requests(&targets, bound, in_force.rules).map_err(Failure::refusal_error)?
+        let (bound, rules) = fetch_bound_keys(&session.replicas, output).await?;
+        keys.into_requests(&targets, bound, rules).map_err(Failure::refusal_error)?
     };
 
     if requests.is_empty() {
@@ -123,6 +113,24 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         output.warn(warning)?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Fetches the agent keys of each target and pattern, and the cluster's rules version.
+async fn fetch_bound_keys(
+    replicas: &ClusterConnection,
+    output: CliOutput,
+) -> Result<(BTreeMap<TargetId, Vec<KeyId>>, Rules), Failure> {
+    let mut bound =
+        replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
+    let in_force = served_genesis(&replicas.await_policies(accept_any).await?)?;
+    if !in_force.patterns().is_empty() {
+        // Keys are bound to a pattern as a whole. So drop its members, which the signed policies do not
+        // list, and add the placeholder target ID that represents the pattern.
+        bound.retain(|target, _| in_force.target(target).is_some());
+        let patterns = replicas.fetch_patterns().await?.into_iter();
+        bound.extend(patterns.map(|pattern| (stand_in_for(&pattern.names.target), pattern.agents)));
+    }
+    Ok((bound, in_force.rules))
 }
 
 /// Returns a warning if two agents for these targets would repeat or undo each other's work: both would send
@@ -179,36 +187,12 @@ impl AgentKeyChange {
         rules: Rules,
     ) -> anyhow::Result<Vec<OperatorAction>> {
         require_matches(patterns, &bound)?;
-
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
-        let Self { bind, unbind } = self;
-        let new_keyid = bind.map(|key| Digest::of(key.as_bytes()));
-        anyhow::ensure!(
-            new_keyid != unbind,
-            "a key cannot replace itself: the old and the new key are the same"
-        );
-        // A mistyped identifier must not look as if a stolen key had been unbound.
-        if let Some(keyid) = unbind
-            && !bound.values().flatten().any(|key| *key == keyid)
-        {
-            anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");
-        }
+        self.check_keys(&bound)?;
 
         let mut per_target = BTreeMap::new();
         for (target, keys) in bound {
-            let is_bound = |key: Option<KeyId>| key.is_some_and(|key| keys.contains(&key));
-            // Leave out the part of the change that this target already has.
-            let remaining = Self {
-                bind: if is_bound(new_keyid) { None } else { bind },
-                unbind: if is_bound(unbind) { unbind } else { None },
-            };
-            let removes_only_key = bind.is_none() && is_bound(unbind) && keys.len() == 1;
-            anyhow::ensure!(
-                !removes_only_key,
-                "cannot unbind the only agent key of {}; bind another key first, or replace this one",
-                display_name(&target)
-            );
-            if let Some(request) = remaining.into_request(target.clone()) {
+            if let Some(request) = self.remaining_for(&target, &keys)?.into_request(target.clone()) {
                 per_target.insert(target, request);
             }
         }
@@ -219,10 +203,47 @@ impl AgentKeyChange {
         let targets: Vec<TargetId> = per_target.into_keys().collect();
         let request = |chunk: &[TargetId]| OperatorAction::ChangeAgents {
             targets: chunk.iter().cloned().collect(),
-            bind,
-            unbind,
+            bind: self.bind,
+            unbind: self.unbind,
         };
         Ok(targets.chunks(TARGETS_PER_REQUEST).map(request).collect())
+    }
+
+    /// Returns the ID of the key to bind.
+    fn new_keyid(self) -> Option<KeyId> {
+        self.bind.map(|key| Digest::of(key.as_bytes()))
+    }
+
+    /// Checks that the old and the new key differ, and that the old one is among the `bound` keys.
+    fn check_keys(self, bound: &BTreeMap<TargetId, Vec<KeyId>>) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.new_keyid() != self.unbind,
+            "a key cannot replace itself: the old and the new key are the same"
+        );
+        // A mistyped identifier must not look as if a stolen key had been unbound.
+        if let Some(keyid) = self.unbind
+            && !bound.values().flatten().any(|key| *key == keyid)
+        {
+            anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");
+        }
+        Ok(())
+    }
+
+    /// Returns the part of this change that a target with these `keys` still needs. Fails if it would leave
+    /// the target without a key.
+    fn remaining_for(self, target: &TargetId, keys: &[KeyId]) -> anyhow::Result<Self> {
+        let has_new_key = self.new_keyid().is_some_and(|key| keys.contains(&key));
+        let has_old_key = self.unbind.is_some_and(|key| keys.contains(&key));
+        let removes_only_key = self.bind.is_none() && has_old_key && keys.len() == 1;
+        anyhow::ensure!(
+            !removes_only_key,
+            "cannot unbind the only agent key of {}; bind another key first, or replace this one",
+            display_name(target)
+        );
+        Ok(Self {
+            bind: if has_new_key { None } else { self.bind },
+            unbind: if has_old_key { self.unbind } else { None },
+        })
     }
 }
 

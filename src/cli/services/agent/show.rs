@@ -41,12 +41,7 @@ pub(super) async fn print_agent_events(
             }
         };
 
-        // A target keeps its own trace only while it has a plan in progress.
-        let mut target_trace = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
-        target_trace.record_event(&reported, wall_clock());
-        if target_trace.has_active_plan() {
-            traces.insert(reported.target.clone(), target_trace);
-        }
+        record_in_trace(&mut traces, &trace, &reported);
 
         if output.format() == OutputFormat::Human
             && let Some(target) = &reported.target
@@ -63,6 +58,20 @@ pub(super) async fn print_agent_events(
             idle_batch.remove(target);
         }
         output.timestamped_event(&reported)?;
+    }
+}
+
+/// Records the event in its target's trace, which starts as a copy of `template`. A target keeps its trace
+/// only while it has a plan in progress.
+fn record_in_trace(
+    traces: &mut BTreeMap<Option<TargetId>, AgentTrace>,
+    template: &AgentTrace,
+    event: &TargetEvent,
+) {
+    let mut trace = traces.remove(&event.target).unwrap_or_else(|| template.clone());
+    trace.record_event(event, wall_clock());
+    if trace.has_active_plan() {
+        traces.insert(event.target.clone(), trace);
     }
 }
 

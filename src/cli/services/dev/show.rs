@@ -79,14 +79,8 @@ impl DevEventPrinter {
         if let Ok(event) = serde_json::from_str::<AgentEvent>(json) {
             // Only the events of the multi-target agent name a target.
             let event = serde_json::from_str(json).unwrap_or_else(|_| TargetEvent::from(event));
-            if event.target.is_some()
-                && let AgentEvent::Idle { why } = &event.event
-            {
-                // Its targets are usually idle for the same reason, which is printed once.
-                if self.last_idle_reason.as_ref() == Some(why) {
-                    return Ok(());
-                }
-                self.last_idle_reason = Some(why.clone());
+            if self.repeats_idle_reason(&event) {
+                return Ok(());
             }
             return self.print_wrapped(&format!("{} {name}: {event}", time_of_day()));
         }
@@ -100,6 +94,18 @@ impl DevEventPrinter {
             Err(_) if json.starts_with(name) => self.print_wrapped(json),
             Err(_) => self.print_wrapped(&format!("{name}: {json}")),
         }
+    }
+
+    /// Returns whether the multi-target agent reports an idle target with the same reason as last time, and
+    /// remembers the reason. Its targets are usually idle for the same one, which is printed once.
+    fn repeats_idle_reason(&mut self, event: &TargetEvent) -> bool {
+        let AgentEvent::Idle { why } = &event.event else { return false };
+        let is_of_multi_target_agent = event.target.is_some();
+        if !is_of_multi_target_agent {
+            return false;
+        }
+        let previous = self.last_idle_reason.replace(why.clone());
+        previous.as_ref() == Some(why)
     }
 
     /// Prints a human-readable line, wrapped to the terminal's width. Redirected output is not wrapped.

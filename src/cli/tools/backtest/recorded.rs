@@ -115,18 +115,7 @@ pub(super) async fn run(
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
 
-    // `--compare-with` names another file, or has the value `cluster` for the policies in force. Without such
-    // a file, the policies in force are the baseline whenever they were fetched.
-    let baseline_path = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
-    let baseline_file = baseline_path.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
-    let compares_with_cluster = flags.compare_with.is_some() && baseline_path.is_none();
-    let in_force = if flags.history || compares_with_cluster {
-        Some(fetch_policies_in_force(flags, output).await?)
-    } else {
-        None
-    };
-    let baseline = baseline_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
-    let baseline = baseline.or_else(|| in_force.clone());
+    let Comparison { in_force, baseline, baseline_name } = load_comparison(flags, output).await?;
     let mut genesis = build_genesis(&file, in_force.as_ref())?;
     let mut names = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
     // Without the cluster's history, a team's targets come from its engine.
@@ -163,25 +152,58 @@ pub(super) async fn run(
         replay_history(flags, &in_force, &mut replays).await?
     };
 
-    // The replay starts at the first sample. Warn if that is much later than the user asked for.
-    let start = replays.period().start;
-    if flags.since.is_some() && start.since(requested_start) > replays.file.parameters.longest_hold {
-        let start = format_date(start);
-        let warning = format!("nothing was recorded between --since and {start}, so the replay starts there");
-        replays.warnings.push(warning);
+    if flags.since.is_some() {
+        warn_of_late_start(&mut replays, requested_start);
     }
     let outcomes = replays.finish();
     if let Some((report_path, charts)) = report_path.zip(replays.charts.as_ref()) {
         let [file_outcome, _baseline_outcome] = &outcomes;
         report::write_charts(report_path, path, charts, &report::html_summary(&replays, file_outcome))?;
     }
-    let baseline_name =
-        baseline_path.map_or("the policies in force".to_owned(), |path| path.display().to_string());
     report::print(&replays, outcomes, &input, &baseline_name, flags.limit, output)?;
     if team.is_some() {
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Adds a warning if the replay, which starts at the first sample, starts much later than the user asked for.
+fn warn_of_late_start(replays: &mut Replays, requested_start: UnixMillis) {
+    let start = replays.period().start;
+    if start.since(requested_start) > replays.file.parameters.longest_hold {
+        let start = format_date(start);
+        let warning = format!("nothing was recorded between --since and {start}, so the replay starts there");
+        replays.warnings.push(warning);
+    }
+}
+
+/// What the tested policy file is compared with.
+struct Comparison {
+    /// The cluster's policies, if `--history` or `--compare-with cluster` needs them.
+    in_force: Option<Genesis>,
+    /// The policies that are replayed beside the file.
+    baseline: Option<Genesis>,
+    baseline_name: String,
+}
+
+/// Loads the baseline. That is the file that `--compare-with` names, or else the policies in force, if
+/// `--compare-with cluster` or `--history` asks for them.
+async fn load_comparison(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Comparison, Failure> {
+    let baseline_path = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
+    let baseline_file = baseline_path.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
+    let compares_with_cluster = flags.compare_with.as_deref() == Some(Path::new(CLUSTER));
+    let in_force = if flags.history || compares_with_cluster {
+        Some(fetch_policies_in_force(flags, output).await?)
+    } else {
+        None
+    };
+    let baseline = match baseline_file {
+        Some(file) => Some(build_genesis(&file, in_force.as_ref())?),
+        None => in_force.clone(),
+    };
+    let baseline_name =
+        baseline_path.map_or("the policies in force".to_owned(), |path| path.display().to_string());
+    Ok(Comparison { in_force, baseline, baseline_name })
 }
 
 /// Returns the team that owns the policy file, if any. Without a policy file, a team's directory is required.

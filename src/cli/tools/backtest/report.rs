@@ -169,20 +169,10 @@ struct TotalsLine<'a> {
 
 impl fmt::Display for TotalsLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |totals: &PolicyTotals| {
-            let count = |count, noun| format_count(usize::try_from(count).unwrap_or(usize::MAX), noun);
-            let plans = count(totals.plans, "plan");
-            let lasted = format_elapsed(Millis::new(totals.firing_ms));
-            match (totals.fired, totals.plans) {
-                (0, 0) => "never fired".to_owned(),
-                (0, _) => plans,
-                (fired, _) => format!("fired {} for {lasted} in total, {plans}", count(fired, "time")),
-            }
-        };
-        write!(f, "{}: {}", self.policy, self.file.map_or("not in this file".to_owned(), describe))?;
+        write!(f, "{}: {}", self.policy, self.file.map_or("not in this file".to_owned(), describe_totals))?;
         if self.is_compared {
-            let now = self.file.map(describe);
-            match self.baseline.map(describe) {
+            let now = self.file.map(describe_totals);
+            match self.baseline.map(describe_totals) {
                 None => f.write_str(" (new)")?,
                 Some(before) if now.as_ref() == Some(&before) => f.write_str(" (as before)")?,
                 Some(before) => write!(f, " (before: {before})")?,
@@ -196,6 +186,18 @@ impl fmt::Display for TotalsLine<'_> {
             write!(f, "; last held back: {why}")?;
         }
         Ok(())
+    }
+}
+
+/// Describes how often and for how long a policy fired, and how many plans it made.
+fn describe_totals(totals: &PolicyTotals) -> String {
+    let count = |count, noun| format_count(usize::try_from(count).unwrap_or(usize::MAX), noun);
+    let plans = count(totals.plans, "plan");
+    let lasted = format_elapsed(Millis::new(totals.firing_ms));
+    match (totals.fired, totals.plans) {
+        (0, 0) => "never fired".to_owned(),
+        (0, _) => plans,
+        (fired, _) => format!("fired {} for {lasted} in total, {plans}", count(fired, "time")),
     }
 }
 
