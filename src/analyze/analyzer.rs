@@ -12,7 +12,7 @@ use std::{
 
 use self::{
     condition::ConditionDetector,
-    policy::{LastEventFinding, PolicyAnalyzer, control_loop_finding, fallback_of_policy},
+    policy::{PolicyAnalyzer, control_loop_finding, fallback_of_policy},
 };
 use crate::{
     budget::FindingBudgets,
@@ -103,19 +103,13 @@ impl Analyzer {
     /// Returns the successor of an outdated analyzer. Its detectors start over, but an open incident continues.
     #[doc(hidden)]
     #[must_use]
-    pub fn renew(mut self, genesis: &Genesis) -> Self {
+    pub fn renew(self, genesis: &Genesis) -> Self {
         let mut renewed = Self::new(genesis);
         if !genesis.rules.keeps_symptoms_across_epochs() {
             return renewed;
         }
-        for (new, old) in renewed.policies.iter_mut().zip(&mut self.policies) {
-            // Only a symptom that was already reported carries over. A running hold time starts again.
-            if let Some((new_symptom, old_symptom)) =
-                new.detector.symptom_mut().zip(old.detector.symptom_mut())
-            {
-                let firing = old_symptom.filter(|symptom| symptom.is_past_hold);
-                *new_symptom = firing.map(|symptom| symptom.with_window_length(self.window, renewed.window));
-            }
+        for (new, old) in renewed.policies.iter_mut().zip(&self.policies) {
+            new.detector.inherit_reported_symptom(&old.detector, self.window, renewed.window);
         }
         renewed
     }
@@ -127,35 +121,31 @@ impl Analyzer {
         let analyzer_for = |policy: &Policy| {
             let new = PolicyAnalyzer::new(genesis.rules, policy);
             let Some(&index) = old_indexes.get(&policy.name) else { return new };
-            let old_policy = &before[index];
-            let is_compatible = old_policy.indicator == policy.indicator
-                && old_policy.over == policy.over
-                && can_keep_state(genesis.rules, &old_policy.condition, &policy.condition);
-            if !is_compatible {
-                return new;
+            match self.policies.get(index) {
+                Some(old) => carry_over_state(genesis.rules, &before[index], old, policy, new),
+                None => new,
             }
-            let Some(old) = self.policies.get(index) else { return new };
-            // `blindness` times the lack of data that triggers the fallback, so a new fallback resets it.
-            let same_fallback = fallback_of_policy(old_policy) == fallback_of_policy(policy);
-            let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
-            PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
         self.policies = genesis.policies.iter().map(analyzer_for).collect();
 
-        // Each notifying policy remembers its newest finding, so that a delayed notification is still sent.
-        // Any edit to the policy discards that finding, which the old version produced.
+        let is_unchanged =
+            |policy: &Policy| old_indexes.get(&policy.name).is_some_and(|index| before[*index] == *policy);
+        self.update_notifying_policies(genesis, is_unchanged);
+        self.budgets.change_policies(genesis.rules, &genesis.policies);
+    }
+
+    /// Makes `notifying` list the notifying policies of `genesis`. An edited policy loses its remembered
+    /// finding, because its old version produced it.
+    fn update_notifying_policies(&mut self, genesis: &Genesis, is_unchanged: impl Fn(&Policy) -> bool) {
         let mut notifying = BTreeMap::new();
         for policy in notifying_policies(genesis) {
-            let is_unchanged = old_indexes.get(&policy.name).is_some_and(|index| before[*index] == *policy);
             let remembered_finding = match self.notifying.get(&policy.name) {
-                Some(finding) if is_unchanged => finding.clone(),
+                Some(finding) if is_unchanged(policy) => finding.clone(),
                 Some(_) | None => None,
             };
             notifying.insert(policy.name.clone(), remembered_finding);
         }
         self.notifying = notifying;
-
-        self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
     /// Returns whether the analyzer is configured as `genesis` specifies and its learned state is valid.
@@ -323,15 +313,7 @@ impl Analyzer {
                 Finality::Unconfirmed => analyzer.observe_unconfirmed(moment, input, budget.clone()),
             };
 
-            let tests_a_value = matches!(
-                analyzer.detector,
-                ConditionDetector::Threshold(_) | ConditionDetector::Detection(_)
-            );
-            let reads_gauge = analyzer.events == LastEventFinding::Gauge;
-            // ANA-X7: a missing value does not show that the symptom is absent.
-            let lacks_value =
-                input.own.value().is_none() && (reads_gauge || (tests_a_value && expects_values(index)));
-            if finding.is_none() && (lacks_value || !analyzer.detector.is_conclusive(moment, input)) {
+            if finding.is_none() && analyzer.may_hide_symptom(moment, input, || expects_values(index)) {
                 undecided.insert(analyzer.policy.clone());
             }
 
@@ -343,13 +325,8 @@ impl Analyzer {
                 brake = if recommends_size { scaler.brake_change() } else { None };
             }
 
-            // ANA-W6: a notification that has to wait is sent even if its symptom has ended by then.
-            let is_proven =
-                finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven);
-            if is_proven && let Some(remembered_finding) = self.notifying.get_mut(&analyzer.policy) {
-                remembered_finding.clone_from(&finding);
-            }
             if let Some(finding) = finding {
+                remember_for_notification(&mut self.notifying, &analyzer.policy, &finding);
                 findings_by_policy.insert(analyzer.policy.clone(), finding);
             }
         }
@@ -395,6 +372,40 @@ impl Analyzer {
             WindowContext { rules: self.rules, window: last, length: self.window, now },
         )
     }
+}
+
+/// Stores a proven finding of a notifying policy, so that a notification that has to wait is sent even if its
+/// symptom has ended by then (ANA-W6). Ignores any other finding.
+fn remember_for_notification(
+    notifying: &mut BTreeMap<String, Option<Finding>>,
+    policy: &str,
+    finding: &Finding,
+) {
+    if finding.symptom.certainty() == Certainty::Proven
+        && let Some(remembered_finding) = notifying.get_mut(policy)
+    {
+        *remembered_finding = Some(finding.clone());
+    }
+}
+
+/// Returns the `new` analyzer of an edited policy with the state of the `old` one, or without any state if the
+/// edit has made that state invalid (ANA-W7).
+fn carry_over_state(
+    rules: Rules,
+    old_policy: &Policy,
+    old: &PolicyAnalyzer,
+    new_policy: &Policy,
+    new: PolicyAnalyzer,
+) -> PolicyAnalyzer {
+    let reads_same_values =
+        old_policy.indicator == new_policy.indicator && old_policy.over == new_policy.over;
+    if !reads_same_values || !can_keep_state(rules, &old_policy.condition, &new_policy.condition) {
+        return new;
+    }
+    // `blindness` times the lack of data that triggers the fallback, so a new fallback resets it.
+    let same_fallback = fallback_of_policy(old_policy) == fallback_of_policy(new_policy);
+    let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
+    PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
 }
 
 /// Returns whether a detector's state for the `old` condition is also valid for the `new` one (ANA-W7).

@@ -199,32 +199,13 @@ impl CapacityDetector {
         arrivals: IndicatorReading,
         workload: WorkloadReadings,
     ) -> Option<LowMedianHigh> {
-        let readings = [arrivals, workload.work, workload.completions, workload.backlog];
-        // ANA-C10: the load may be higher than the readings show, so the recommendation gets no upper bound.
-        let follows_gap = self.state.last_samples == LastSampledWindow::Unknown;
-        let has_lost_samples =
-            readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded);
-        let is_partial = moment.rules.partial_values_are_bounds()
-            && (follows_gap || self.is_first_rate_after_long_silence(moment) || has_lost_samples);
+        let is_partial = self.may_understate_load(moment, arrivals, workload);
         let arrivals = new_sample_bounds(moment.rules, arrivals)?;
-        let exact_bounds = |reading: IndicatorReading| {
-            if is_partial && reading.value().is_some_and(Interval::is_unbounded) {
-                return None; // The ratio of two lower bounds is neither a lower nor an upper bound.
-            }
-            new_sample_bounds(moment.rules, reading)
-        };
-        if let (Some(work), Some(completions)) =
-            (exact_bounds(workload.work), exact_bounds(workload.completions))
-        {
-            self.update_job_duration(work, completions);
-        }
+        self.learn_job_duration(moment.rules, workload, is_partial);
 
         let had_rate = self.state.rate.is_some();
-        // A rate from before a gap must not add slots to an engine that is idle.
-        let is_idle = arrivals[LOW] == 0
-            && workload.backlog.value().is_some_and(|backlog| backlog.low <= Quantity::ZERO);
-        if is_partial && is_idle && follows_gap {
-            self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
+        if is_partial {
+            self.drop_stale_rate_if_idle(arrivals, workload.backlog);
         }
         self.record_arrivals(moment, arrivals);
 
@@ -236,11 +217,57 @@ impl CapacityDetector {
             // A partial count affects the rate even if this window produces no recommendation.
             None if is_partial && had_rate => MAX_SLOTS,
             None => return None,
+            // ANA-C10: a load that may be higher than the readings show has no upper bound.
             Some(_) if is_partial => MAX_SLOTS,
             Some([_, _, high]) => high,
         };
         let highest_recent_bound = self.record_upper_bound(moment.window_end(), upper_bound);
         wanted.map(|[low, median, _]| [low, median, highest_recent_bound])
+    }
+
+    /// Returns whether the load may be higher than the readings show, because samples are missing in this
+    /// window or before it (ANA-C10).
+    fn may_understate_load(
+        &self,
+        moment: WindowContext,
+        arrivals: IndicatorReading,
+        workload: WorkloadReadings,
+    ) -> bool {
+        if !moment.rules.partial_values_are_bounds() {
+            return false;
+        }
+        let readings = [arrivals, workload.work, workload.completions, workload.backlog];
+        let has_lost_samples =
+            readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded);
+        self.follows_gap() || self.is_first_rate_after_long_silence(moment) || has_lost_samples
+    }
+
+    fn follows_gap(&self) -> bool {
+        self.state.last_samples == LastSampledWindow::Unknown
+    }
+
+    /// Updates the job duration, which is the work divided by the completions, if both have new samples.
+    fn learn_job_duration(&mut self, rules: Rules, workload: WorkloadReadings, is_partial: bool) {
+        let WorkloadReadings { work, completions, .. } = workload;
+        let is_lower_bound = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
+        if is_partial && (is_lower_bound(work) || is_lower_bound(completions)) {
+            return; // The ratio of two lower bounds is neither a lower nor an upper bound.
+        }
+        if let Some(work) = new_sample_bounds(rules, work)
+            && let Some(completions) = new_sample_bounds(rules, completions)
+        {
+            self.update_job_duration(work, completions);
+        }
+    }
+
+    /// Sets the lower bound of the arrival rate to zero if the engine may be idle after a gap, so that a rate
+    /// from before the gap adds no slots.
+    fn drop_stale_rate_if_idle(&mut self, arrivals: LowMedianHigh, backlog: IndicatorReading) {
+        let may_be_idle =
+            arrivals[LOW] == 0 && backlog.value().is_some_and(|backlog| backlog.low <= Quantity::ZERO);
+        if may_be_idle && self.follows_gap() {
+            self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
+        }
     }
 
     /// Records the upper bound of a recommendation, and returns the highest one within the last `keep`. Slots

@@ -149,18 +149,25 @@ impl AnomalyDetector {
             self.detector,
             SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_) | SeriesDetector::Auto(_)
         );
-        let value = match own {
-            IndicatorReading::Fresh(value) if scores_single_values && !value.is_unbounded_below() => value,
-            // A held value is no new measurement, so the current finding stays.
-            IndicatorReading::Held { .. } if scores_single_values => return,
-            IndicatorReading::Fresh(_)
-            | IndicatorReading::Held { .. }
-            | IndicatorReading::NoSamples { .. }
-            | IndicatorReading::Unknown => {
-                // The other detectors cannot use a mere bound, and treat it as unknown.
-                return self.handle_gap();
+        if !scores_single_values {
+            return self.handle_gap(); // The other detectors cannot use a mere bound.
+        }
+        match own {
+            IndicatorReading::Fresh(value) if !value.is_unbounded_below() => {
+                self.score_lower_bound(moment, value);
             }
-        };
+            // A held value is no new measurement, so the current finding stays.
+            IndicatorReading::Held { .. } => {}
+            // There is no lower bound to score.
+            IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
+                self.handle_gap();
+            }
+        }
+    }
+
+    /// Starts or continues an anomaly if even the lower bound of `value` is unusually high. Otherwise ends the
+    /// current anomaly.
+    fn score_lower_bound(&mut self, moment: WindowContext, value: Interval) {
         // Score on a copy, so that the real detector learns nothing.
         let found = run_detector(
             &mut self.detector.clone(),
@@ -361,32 +368,39 @@ impl AnomalyDetector {
     /// detector, `medians.primary` is the number of completions and `medians.secondary` the backlog.
     fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
         let at = moment.window_end();
-        // Only the stall detectors need more than a plain run, and only from rules 4 on.
-        let (SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall)) = &self.detector else {
-            return run_detector(&mut self.detector, at, medians);
-        };
-        if !moment.rules.learns_from_quiet_periods() {
-            return run_detector(&mut self.detector, at, medians);
+        if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &self.detector
+            && moment.rules.learns_from_quiet_periods()
+        {
+            let stall_before_update = stall.clone();
+            let found = self.run_stall_detector(at, medians);
+            self.discount_reported_outage(&stall_before_update);
+            return found;
         }
-        let stall_before_update = stall.clone();
+        run_detector(&mut self.detector, at, medians)
+    }
+
+    /// Runs a detector of a stalled queue or a frozen series, from rules 4 on, and returns its finding.
+    fn run_stall_detector(&mut self, at: UnixMillis, medians: DetectorTestPoint) -> Option<Explanation> {
         let has_completions = medians.primary > Quantity::ZERO;
-        let found = if let SeriesDetector::Stall(stall) = &mut self.detector
+        if let SeriesDetector::Stall(stall) = &mut self.detector
             && has_completions
         {
             // STALL-5: a completion counts even without a backlog.
             stall.learn_completion(at, backlog_state(medians.secondary));
-            None
-        } else {
-            run_detector(&mut self.detector, at, medians)
-        };
-        // STALL-6: a reported outage must not raise the usual interval so far that it hides the next one.
+            return None;
+        }
+        run_detector(&mut self.detector, at, medians)
+    }
+
+    /// Keeps a reported outage from raising the usual interval between completions so far that it hides the
+    /// next outage (STALL-6).
+    fn discount_reported_outage(&mut self, stall_before_update: &Stall) {
         let was_reported = self.current.is_some_and(|anomaly| anomaly.raised);
         if was_reported
             && let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
         {
-            stall.limit_usual_interval(&stall_before_update);
+            stall.limit_usual_interval(stall_before_update);
         }
-        found
     }
 
     /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the hourly

@@ -9,7 +9,7 @@ use crate::{
     detector_io::{DetectedSymptom, DetectorInput, WindowContext},
 };
 use quorate_documents::{
-    finding::Symptom,
+    finding::{Interval, Symptom},
     policy::expression::{self, ExpressionStep, StepValue, Truth, ValueRange},
     reading::IndicatorReading,
 };
@@ -44,12 +44,8 @@ impl ExpressionDetector {
     ) -> Option<DetectedSymptom> {
         // ANA-X1: a series evaluates to its reading, or to the held value.
         let readings = self.readings(input);
-        let values: Vec<_> = readings.iter().map(IndicatorReading::value).collect();
-        let medians: Vec<_> = values
-            .iter()
-            .map(|value| value.map(|value| ValueRange::from_exact_value(value.median)))
-            .collect();
-        let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
+        let medians = to_inputs(&readings, |value| ValueRange::from_exact_value(value.median));
+        let ranges = to_inputs(&readings, ValueRange::from);
         let evaluate_with = |inputs: &[Option<ValueRange>]| {
             self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, input))
         };
@@ -73,7 +69,7 @@ impl ExpressionDetector {
 
         self.update_active_symptom(moment, active, at_medians, over_ranges);
 
-        // ANA-X4: the symptom is proven only if it holds for every choice of points.
+        // ANA-X4: only a condition that holds for every choice of points can be proven.
         let symptom = match over_ranges {
             StepValue::Condition(Truth::Every) if is_proven => Symptom::Expression,
             StepValue::Condition(Truth::Every | Truth::Some) => Symptom::Disputed,
@@ -121,20 +117,24 @@ impl ExpressionDetector {
         readings: &[IndicatorReading],
         input: DetectorInput<'_>,
     ) -> bool {
-        let is_disputed = |step: &ExpressionStep| {
-            let ExpressionStep::Found(policy) = step else { return false };
-            input.symptom_truth(policy) == Some(Truth::Some)
-        };
+        let is_hold_running = self.active.is_some_and(|symptom| !symptom.is_past_hold);
+        // A new sample would not settle another policy's disputed finding.
+        if !is_hold_running || self.reads_disputed_policy(input) {
+            return false;
+        }
         let is_range =
             |reading: &&IndicatorReading| reading.value().is_some_and(|value| value.low < value.high);
         let mut ranges = readings.iter().filter(is_range).peekable();
-        let is_hold_running = self.active.is_some_and(|symptom| !symptom.is_past_hold);
-        let reads_disputed_policy = || self.expression.steps().iter().any(is_disputed);
         let has_ranges = ranges.peek().is_some();
-        is_hold_running
-            && !reads_disputed_policy()
-            && has_ranges
-            && ranges.all(|reading| moment.awaits_sample(*reading))
+        has_ranges && ranges.all(|reading| moment.awaits_sample(*reading))
+    }
+
+    /// Returns whether the expression refers to a policy whose symptom is neither proven nor ruled out.
+    fn reads_disputed_policy(&self, input: DetectorInput<'_>) -> bool {
+        self.expression.steps().iter().any(|step| {
+            let ExpressionStep::Found(policy) = step else { return false };
+            input.symptom_truth(policy) == Some(Truth::Some)
+        })
     }
 
     /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration
@@ -244,4 +244,9 @@ fn unconfirmed_symptom(moment: WindowContext) -> DetectedSymptom {
         observed: None,
         against: Quantity::ZERO,
     }
+}
+
+/// Converts each reading to an input of the expression, which is `None` if the reading has no value.
+fn to_inputs(readings: &[IndicatorReading], to_range: fn(Interval) -> ValueRange) -> Vec<Option<ValueRange>> {
+    readings.iter().map(|reading| reading.value().map(to_range)).collect()
 }

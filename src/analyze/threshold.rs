@@ -76,14 +76,16 @@ impl ThresholdDetector {
     ) -> Option<DetectedSymptom> {
         let before = self.active;
         // ANA-T6: from rules 4 on, the `leave` bound applies only after the hold time.
-        let has_started =
+        let uses_leave_bound =
             before.is_some_and(|symptom| symptom.is_past_hold || !moment.rules.holds_at_the_threshold());
-        let shows = |point| self.shows_symptom(has_started, point);
+        let shows = |point| self.shows_symptom(uses_leave_bound, point);
         let points = [value.low, value.median, value.high].map(shows);
         let [low_shows, median_shows, high_shows] = points;
         // ANA-T5: from rules 3 on, a range that lies on both sides of the threshold decides nothing.
-        if moment.rules.symptoms_follow_the_whole_interval() && low_shows != high_shows {
-            if before.is_some_and(|symptom| !symptom.is_past_hold) && moment.awaits_sample(reading) {
+        let straddles_threshold = low_shows != high_shows;
+        if straddles_threshold && moment.rules.symptoms_follow_the_whole_interval() {
+            let is_hold_running = before.is_some_and(|symptom| !symptom.is_past_hold);
+            if is_hold_running && moment.awaits_sample(reading) {
                 return None; // ANA-T7: the next sample decides, so the hold time keeps running.
             }
             return self.observe_undecided(moment, value);

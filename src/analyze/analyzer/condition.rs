@@ -100,11 +100,31 @@ impl ConditionDetector {
         }
     }
 
-    /// Returns the symptom of a detector that has hysteresis, and so might not find it again.
-    pub(super) fn symptom_mut(&mut self) -> Option<&mut Option<ActiveSymptom>> {
+    /// Continues the symptom that `old` has already reported. A hold time that is still running starts again.
+    /// `old_window` and `new_window` are the window lengths of the two detectors.
+    ///
+    /// Only thresholds and expressions inherit a symptom. They have hysteresis, so a new detector would miss a
+    /// symptom that is too weak to start but too strong to end.
+    pub(super) fn inherit_reported_symptom(&mut self, old: &Self, old_window: Millis, new_window: Millis) {
+        let reported = old.active_symptom().filter(|symptom| symptom.is_past_hold);
+        let inherited = reported.map(|symptom| symptom.with_window_length(old_window, new_window));
         match self {
-            Self::Threshold(threshold) => Some(&mut threshold.active),
-            Self::Expression(expression) => Some(&mut expression.active),
+            Self::Threshold(threshold) => threshold.active = inherited,
+            Self::Expression(expression) => expression.active = inherited,
+            Self::Absence(_)
+            | Self::Conservation(_)
+            | Self::Capacity(_)
+            | Self::Detection(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. } => {}
+        }
+    }
+
+    /// Returns the ongoing symptom of a threshold or an expression, and `None` for any other detector.
+    const fn active_symptom(&self) -> Option<ActiveSymptom> {
+        match self {
+            Self::Threshold(threshold) => threshold.active,
+            Self::Expression(expression) => expression.active,
             Self::Absence(_)
             | Self::Conservation(_)
             | Self::Capacity(_)

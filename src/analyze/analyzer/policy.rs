@@ -47,6 +47,26 @@ pub(super) enum LastEventFinding {
 }
 
 impl PolicyAnalyzer {
+    /// Returns whether the policy may have its symptom although this window produced no finding.
+    /// `expects_values` returns whether its series should have a value (FOLD-R14).
+    pub(super) fn may_hide_symptom(
+        &self,
+        moment: WindowContext,
+        input: DetectorInput<'_>,
+        expects_values: impl FnOnce() -> bool,
+    ) -> bool {
+        // ANA-X7: a missing value does not show that the symptom is absent.
+        if input.own.value().is_none() {
+            let reads_gauge = self.events == LastEventFinding::Gauge;
+            let tests_a_value =
+                matches!(self.detector, ConditionDetector::Threshold(_) | ConditionDetector::Detection(_));
+            if reads_gauge || (tests_a_value && expects_values()) {
+                return true;
+            }
+        }
+        !self.detector.is_conclusive(moment, input)
+    }
+
     pub(super) fn new(rules: Rules, policy: &Policy) -> Self {
         let detector = ConditionDetector::new(rules, policy);
         let events = LastEventFinding::new(rules, policy);

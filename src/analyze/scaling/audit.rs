@@ -227,38 +227,59 @@ impl Totals {
     fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
         let most_running = self.running.map_or(0.0, |(_, most)| most);
         let slots = self.capacity.max(most_running).max(1.0);
-        let have_many_finished = self.finished >= MIN_JOBS;
-
-        let max_plausible_running = COUNT_TOLERANCE * self.capacity + 1.0;
-        if self.running.is_some_and(|(fewest, _)| fewest > max_plausible_running) {
+        // One wrong series can fail several checks. Only the first is reported.
+        if self.always_exceeds_capacity() {
             return Some(Contradiction::TooManyRunning);
         }
-
-        // The gauge can miss short jobs, and a constant backlog may be jobs that cannot start.
-        let is_backlog_served = self.has_always_waited && self.has_backlog_changed && have_many_finished;
-        let is_running_always_zero = self.running.is_some() && most_running == 0.0;
-        if is_running_always_zero && is_backlog_served {
+        if self.serves_backlog_without_running_jobs(most_running) {
             return Some(Contradiction::NothingRuns);
         }
+        if let Some(contradiction) = self.work_contradiction(slots, seconds) {
+            return Some(contradiction);
+        }
+        self.is_unbalanced(slots, backlog).then_some(Contradiction::Unbalanced)
+    }
 
+    /// Returns whether even the lowest number of running jobs is far more than the workers can run.
+    fn always_exceeds_capacity(&self) -> bool {
+        let max_plausible_running = COUNT_TOLERANCE * self.capacity + 1.0;
+        self.running.is_some_and(|(fewest, _)| fewest > max_plausible_running)
+    }
+
+    /// Returns whether the gauge of running jobs stayed at zero while the workers must have been busy.
+    fn serves_backlog_without_running_jobs(&self, most_running: f64) -> bool {
+        let is_running_always_zero = self.running.is_some() && most_running == 0.0;
+        // The gauge can miss short jobs unless some always wait, and a constant backlog may be jobs that
+        // cannot start.
+        let is_backlog_served =
+            self.has_always_waited && self.has_backlog_changed && self.finished >= MIN_JOBS;
+        is_running_always_zero && is_backlog_served
+    }
+
+    /// Compares the work with what `slots` can do in `seconds`, and with the number of finished jobs.
+    fn work_contradiction(&self, slots: f64, seconds: f64) -> Option<Contradiction> {
         let max_plausible_work = WORK_TOLERANCE * slots * seconds;
         if self.work > max_plausible_work && self.finished >= slots {
             return Some(Contradiction::TooMuchWork);
         }
-        if self.exports_work && self.work <= 0.0 && have_many_finished {
+        if !self.exports_work {
+            return None; // Derived work is no independent measurement.
+        }
+        if self.work <= 0.0 && self.finished >= MIN_JOBS {
             return Some(Contradiction::NoWork);
         }
-        if self.exports_work && self.work > 0.0 && self.finished <= 0.0 && self.arrived >= MIN_JOBS {
-            return Some(Contradiction::NoCompletions);
-        }
+        let has_work_without_completions = self.work > 0.0 && self.finished <= 0.0;
+        (has_work_without_completions && self.arrived >= MIN_JOBS).then_some(Contradiction::NoCompletions)
+    }
 
-        // Arrivals and completions may differ by the jobs that are waiting or running.
+    /// Returns whether arrivals and completions differ by far more than the waiting and running jobs explain.
+    /// `backlog` is the number of jobs that wait at the end of the period.
+    fn is_unbalanced(&self, slots: f64, backlog: f64) -> bool {
         let allowed_difference = (backlog - self.first_backlog).abs() + slots;
         let larger = self.arrived.max(self.finished);
         let smaller = self.arrived.min(self.finished);
-        // If nothing finishes, the jobs may be long or the engine may hang.
+        // If nothing finishes, the jobs may be long or the engine may hang, which is no contradiction.
         let has_both_counts = !self.is_partial && self.finished > 0.0 && larger >= MIN_JOBS;
-        let is_unbalanced = has_both_counts && larger > COUNT_TOLERANCE * smaller + allowed_difference;
-        is_unbalanced.then_some(Contradiction::Unbalanced)
+        has_both_counts && larger > COUNT_TOLERANCE * smaller + allowed_difference
     }
 }

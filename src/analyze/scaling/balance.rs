@@ -17,6 +17,13 @@ struct Census {
     running: f64,
 }
 
+/// The numbers of jobs that arrived and that finished in one period.
+#[derive(Clone, Copy)]
+struct JobCounts {
+    arrived: f64,
+    finished: f64,
+}
+
 /// The period that ends once the gauges and the counter have both had new samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct OpenPeriod {
@@ -108,16 +115,20 @@ impl Balance {
         }
         self.period.add(completions);
         self.period.has_gauges |= matches!(backlog, IndicatorReading::Fresh(_));
-        let was_partial = self.was_partial;
-        let held = || [IndicatorReading::Held { value: count(0.0, was_partial), since: UnixMillis::ZERO }; 3];
-        // The period ends only once both the gauges and the counter have had a new sample.
-        if !self.period.has_gauges {
-            return held();
+        if self.period.has_gauges
+            && let Some(finished) = self.period.finished
+            && let Some(waiting) = backlog.value()
+            && let Some(running) = running.value()
+        {
+            let ended = self.end_period(now, finished, waiting, running);
+            return self.fresh_readings(ended, speed, completions);
         }
-        let Some(finished) = self.period.finished else { return held() };
-        let Some(waiting) = backlog.value() else { return held() };
-        let Some(running) = running.value() else { return held() };
+        [IndicatorReading::Held { value: count(0.0, self.was_partial), since: UnixMillis::ZERO }; 3]
+    }
 
+    /// Ends the open period, in which `finished` jobs were counted, with these values of the gauges. Adds the
+    /// period's work to `self.work`, and returns its job counts.
+    fn end_period(&mut self, now: f64, finished: f64, waiting: Interval, running: Interval) -> JobCounts {
         let current =
             Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
         let is_partial = self.period.is_partial;
@@ -131,14 +142,30 @@ impl Balance {
             is_partial || earlier.is_none() || waiting.is_unbounded() || running.is_unbounded();
         let earlier = earlier.unwrap_or(Census { at: now, waiting: 0.0, running: 0.0 });
 
+        let mean_running = earlier.running.midpoint(current.running);
+        self.work += mean_running * (now - earlier.at);
+        JobCounts { arrived: self.infer_arrivals(earlier, current, finished), finished }
+    }
+
+    /// Returns the number of jobs that arrived between two samples of the gauges.
+    fn infer_arrivals(&mut self, earlier: Census, current: Census, finished: f64) -> f64 {
         // Every job that arrived has finished, or has raised one of the gauges.
         let balance = finished + current.waiting + current.running - earlier.waiting - earlier.running;
         let arrived = (balance - self.uncounted).at_least_zero();
         // A negative balance is jobs that left the gauges before the counter showed them. It is carried over
         // for one period only, because cancelled jobs are never counted.
         self.uncounted = (-balance).at_least_zero();
-        let mean_running = earlier.running.midpoint(current.running);
-        self.work += mean_running * (now - earlier.at);
+        arrived
+    }
+
+    /// Returns the readings of arrivals, work and completions for a period that has just ended.
+    fn fresh_readings(
+        &mut self,
+        ended: JobCounts,
+        speed: f64,
+        completions: IndicatorReading,
+    ) -> [IndicatorReading; 3] {
+        let JobCounts { arrived, finished } = ended;
         let fresh = |value| IndicatorReading::Fresh(count(value, self.was_partial));
         // Work is of use only with a count of finished jobs, so it accumulates until there is one.
         if is_never_seen(completions) {

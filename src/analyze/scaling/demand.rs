@@ -191,46 +191,58 @@ impl Demand {
     /// Updates the job duration, the arrival rates and the number of running jobs from a window. `wait` is
     /// the allowed wait, and `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
-        let Samples { now, arrivals, is_partial, finished, backlog, .. } = samples;
         // The seconds between two samples of the arrivals, if this window has the second one.
-        let mut passed = None;
-        if arrivals.is_some() {
-            passed = self.sampled_at.map(|before| now - before);
-            self.sampled_at = Some(now);
+        let passed =
+            if samples.arrivals.is_some() { self.update_sampling_interval(samples.now) } else { None };
+        self.interval = self.interval.min(MAX_INTERVAL);
+        if let Some((jobs, work)) = samples.finished {
+            self.update_duration(jobs, work, passed.unwrap_or(0.0));
         }
-        self.interval = passed.filter(|seconds| *seconds > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
+        if let Some(jobs) = samples.arrivals {
+            self.update_rates(jobs, passed, samples, wait);
+        }
+        self.update_running(samples, passed.unwrap_or(0.0), wait, ready);
+    }
 
-        if let Some((jobs, work)) = finished {
-            // Just after the brake has changed, full-quality and cheaper jobs finish together, which would
-            // distort the mean.
-            let is_mixed = std::mem::take(&mut self.is_mixed);
-            if !is_mixed || !self.has_duration() {
-                self.add_finished(jobs, work);
-            }
+    /// Records that the arrivals were sampled at `now`. Returns the seconds since their previous sample.
+    fn update_sampling_interval(&mut self, now: f64) -> Option<f64> {
+        let passed = now - self.sampled_at.replace(now)?;
+        if passed > 0.0 {
+            self.interval = passed;
+        }
+        Some(passed)
+    }
+
+    /// Learns the job duration from `jobs` that finished within `passed` seconds and took `work` in total.
+    fn update_duration(&mut self, jobs: f64, work: f64, passed: f64) {
+        // Just after the brake has changed, full-quality and cheaper jobs finish together, which would
+        // distort the mean.
+        let is_mixed = std::mem::take(&mut self.is_mixed);
+        if !is_mixed || !self.has_duration() {
+            self.add_finished(jobs, work);
         }
         // ANA-G2: until a job has finished, the time for which the first ones have run replaces the
         // duration.
-        if !self.has_duration() && self.running > 0.0 && finished.is_some() {
-            self.unfinished_for += passed.unwrap_or(0.0);
+        if !self.has_duration() && self.running > 0.0 {
+            self.unfinished_for += passed;
         }
+    }
 
-        if let Some(jobs) = arrivals
-            && let Some(passed) = passed
+    /// Learns the arrival rates from a count of `jobs`. `passed` is the seconds since the previous count, if
+    /// there is one.
+    fn update_rates(&mut self, jobs: f64, passed: Option<f64>, samples: Samples, wait: f64) {
+        let Samples { now, is_partial, backlog, .. } = samples;
+        if let Some(passed) = passed
             && passed > 0.0
         {
             // A partial count is only a lower bound, so it must not lower the rate.
             let jobs = if is_partial { jobs.max(self.slow_rate * passed) } else { jobs };
             self.add_arrivals(Cohort { from: now - passed, until: now, jobs }, wait);
-        } else if let Some(jobs) = arrivals
-            && self.measured == 0.0
-            && backlog > 0.0
-        {
+        } else if self.measured == 0.0 && backlog > 0.0 {
             // Jobs already wait, but no rate is measured yet. Guess the period that this first count covers.
             self.slow_rate = jobs / FIRST_INTERVAL;
             self.fast_rate = jobs / FIRST_INTERVAL;
         }
-
-        self.update_running(samples, passed.unwrap_or(0.0), wait, ready);
     }
 
     /// Updates the numbers of running and waiting jobs, `passed` seconds after the previous samples. Without

@@ -252,17 +252,12 @@ impl ScaleUpEvaluator {
             return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
         }
         let pool = context.pool;
-        // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
-        let may_run_long_jobs = context.expects_long_jobs
-            && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency;
         // The pool may have reached its largest size before any measurement was complete. It then has no
         // reference, and is compared with its last calm period.
-        let is_stuck = saturated
-            && !self.was_enough
-            && self.bottleneck.is_none()
-            && period.workers * JUDGED_GROWTH >= pool.size
-            && !may_run_long_jobs;
-        if is_stuck && let Some(calm) = self.collapsed_from(period) {
+        if saturated
+            && self.is_overloaded_at_full_size(period, context)
+            && let Some(calm) = self.collapsed_from(period)
+        {
             return Judgement::Done(self.step_back(calm, period, COLLAPSE_GROWTH, context));
         }
         // A pool that is still far above its limit cannot be compared with a reference from that limit.
@@ -276,6 +271,17 @@ impl ScaleUpEvaluator {
         // There is nothing to compare with, so this period becomes the reference if it is good enough.
         self.reference = (saturated && period.is_reliable()).then_some(period);
         Judgement::Done(None)
+    }
+
+    /// Returns whether the pool needs more workers, although it has no limit and nearly all of its workers
+    /// were ready during `period`. Returns `false` if long jobs may explain that.
+    fn is_overloaded_at_full_size(&self, period: Period, context: Context<'_>) -> bool {
+        let needs_more_workers = !self.was_enough && self.bottleneck.is_none();
+        let were_workers_ready = period.workers * JUDGED_GROWTH >= context.pool.size;
+        // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
+        let may_run_long_jobs = context.expects_long_jobs
+            && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency;
+        needs_more_workers && were_workers_ready && !may_run_long_jobs
     }
 
     /// Judges a trial, which halved the pool, by comparing `period` at the half size with `trial.crowded` at
@@ -348,13 +354,9 @@ impl ScaleUpEvaluator {
         self.larger_since = if is_pool_larger { self.larger_since.or(Some(now)) } else { None };
         let are_new_workers_busy = is_pool_larger && growth >= JUDGED_GROWTH;
 
-        // The throughput rose enough. With a known bottleneck, the rise must also stand out from noise.
-        if are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN {
-            let may_be_chance = saturated
-                && self.bottleneck.is_some()
-                && !self.is_long_probe(reference, period)
-                && reference.deviation(period, SAME_THROUGHPUT) < NOISE;
-            if may_be_chance {
+        let has_gained_enough = are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN;
+        if has_gained_enough {
+            if saturated && self.may_probe_gain_be_noise(reference, period) {
                 return Judgement::Undecided;
             }
             return Judgement::Done(self.accept(reference, period, growth, context));
@@ -371,6 +373,14 @@ impl ScaleUpEvaluator {
         } else {
             Judgement::Done(self.await_new_workers(reference, period, context))
         }
+    }
+
+    /// Returns whether `period` probes a known bottleneck, and must grow longer before its gain over
+    /// `reference` stands out from noise.
+    fn may_probe_gain_be_noise(&self, reference: Period, period: Period) -> bool {
+        self.bottleneck.is_some()
+            && !self.is_long_probe(reference, period)
+            && reference.deviation(period, SAME_THROUGHPUT) < NOISE
     }
 
     /// Returns whether a probe has run long enough to be judged without a clear result. Shorter ones need a

@@ -64,31 +64,15 @@ impl GoalController {
             if setting.is_braked { max_backlog.is_none() || !high.may_release() } else { low.must_brake() };
         let expected_wait = low.expected_wait();
 
-        let is_too_small = low.smallest_safe_size() > size;
-        // Add workers for a backlog that does not go away. A pool that changes often is exempt, because it
-        // would keep them for long.
-        let must_drain = low.has_standing_backlog()
-            && expected_wait > setting.wait / 2.0
-            && setting.pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP
-            && low.sufficient_size(low.lasting_rate()) > size;
+        let must_grow = low.smallest_safe_size() > size || must_drain_backlog(low, expected_wait);
         let grown_size = low.sufficient_size(demand.slow_rate + low.lasting_rise());
         // ANA-G9: in a stall, the job duration is unknown, so every job gets a slot.
         let stall_minimum = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
 
-        // ANA-G9: a pool with running jobs does not shrink below one more slot than they use.
-        let running = setting.pace.map_or(0.0, |pace| pace.known_running);
-        let with_free_slot = if running >= MIN_RUNNING_JOBS {
-            ((running.round() + 1.0) / setting.concurrency).ceil()
-        } else {
-            0.0
-        };
-        let shrunk_size = self.largest_recent_size(setting, sufficient).max(with_free_slot);
-        // Small decreases are skipped, above all just after a change, to keep the number of changes low.
-        let unchanged_for = setting.now - setting.pool.changed_at;
-        let min_decrease_fraction = BAND / (1.0 + unchanged_for / (BAND_MEMORY * setting.wait));
-        let size = if is_too_small || must_drain {
+        let shrunk_size = self.largest_recent_size(setting, sufficient).max(size_with_free_slot(setting));
+        let size = if must_grow {
             grown_size
-        } else if shrunk_size < size * (1.0 - min_decrease_fraction) {
+        } else if is_worth_shrinking(setting, shrunk_size) {
             shrunk_size
         } else {
             size
@@ -133,16 +117,37 @@ impl GoalController {
     }
 }
 
+/// Returns whether workers must be added for a backlog that does not go away and makes jobs wait for more than
+/// half of the allowed time. `low` is the forecast for the smallest possible backlog.
+fn must_drain_backlog(low: Forecast<'_>, expected_wait: f64) -> bool {
+    let Setting { wait, pool, .. } = low.setting;
+    let has_slow_backlog = low.has_standing_backlog() && expected_wait > wait / 2.0;
+    // A pool that changes often would keep the added workers for long.
+    let changes_rarely = pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP;
+    has_slow_backlog && changes_rarely && low.sufficient_size(low.lasting_rate()) > pool.size
+}
+
+/// Returns the size that has one more slot than the running jobs use, or zero if none are known to run
+/// (ANA-G9).
+fn size_with_free_slot(setting: Setting<'_>) -> f64 {
+    let running = setting.pace.map_or(0.0, |pace| pace.known_running);
+    if running >= MIN_RUNNING_JOBS { ((running.round() + 1.0) / setting.concurrency).ceil() } else { 0.0 }
+}
+
+/// Returns whether the decrease to `shrunk_size` is large enough. Small ones are skipped, above all just after
+/// a change, to keep the number of changes low.
+fn is_worth_shrinking(setting: Setting<'_>, shrunk_size: f64) -> bool {
+    let unchanged_for = setting.now - setting.pool.changed_at;
+    let min_decrease_fraction = BAND / (1.0 + unchanged_for / (BAND_MEMORY * setting.wait));
+    shrunk_size < setting.pool.size * (1.0 - min_decrease_fraction)
+}
+
 /// Returns the size below which the pool must not shrink in this window. `high` is the forecast for the
 /// largest known backlog. `max_backlog` is `None` if the backlog has no upper bound.
 fn size_to_keep(high: Forecast<'_>, min_backlog: f64, max_backlog: Option<f64>, is_stalled: bool) -> f64 {
     let Forecast { demand, setting, .. } = high;
     let size = setting.pool.size;
-    // Without a job for a long time, the margin for the variance would keep a worker for hours.
-    let is_unused = high.load(demand.fast_rate) < NEGLIGIBLE_LOAD
-        && high.backlog == 0.0
-        && demand.running < MIN_RUNNING_JOBS;
-    let mut sufficient = if is_unused { 0.0 } else { high.sufficient_size(high.lasting_rate()) };
+    let mut sufficient = size_for_lasting_load(high);
     if demand.duration() > high.reaction_time() {
         // Removing a worker with a long job would save nothing, or would kill the job.
         sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
@@ -150,21 +155,34 @@ fn size_to_keep(high: Forecast<'_>, min_backlog: f64, max_backlog: Option<f64>, 
     if is_stalled {
         sufficient = sufficient.max(workers_for_all_jobs(high));
     }
-    // `pace` is present from rules 4 on.
-    let do_jobs_fail_to_start =
-        min_backlog > 0.0 && setting.pace.is_some() && demand.running < MIN_RUNNING_JOBS;
-    if do_jobs_fail_to_start {
+    let uses_rules_4 = setting.pace.is_some();
+    let do_jobs_fail_to_start = min_backlog > 0.0 && demand.running < MIN_RUNNING_JOBS;
+    if uses_rules_4 && do_jobs_fail_to_start {
         // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
         sufficient = sufficient.max(workers_for_all_jobs(high).min(size));
     }
-    let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
-    // Without an upper bound, enough history or a job duration, nothing shows that fewer workers suffice.
-    let is_load_unknown =
-        max_backlog.is_none() || demand.measured < setting.startup || (!demand.has_duration() && !is_idle);
-    if is_load_unknown {
+    if max_backlog.is_none() || is_load_unmeasured(high) {
+        // Nothing shows that fewer workers suffice.
         sufficient = sufficient.max(size);
     }
     sufficient
+}
+
+/// Returns the size that the lasting arrival rate needs, or zero if the pool is unused.
+fn size_for_lasting_load(high: Forecast<'_>) -> f64 {
+    let has_no_jobs = high.backlog == 0.0 && high.demand.running < MIN_RUNNING_JOBS;
+    if has_no_jobs && high.load(high.demand.fast_rate) < NEGLIGIBLE_LOAD {
+        return 0.0; // The margin for the variance would otherwise keep a worker for hours.
+    }
+    high.sufficient_size(high.lasting_rate())
+}
+
+/// Returns whether the arrivals have been measured for less than a worker's start-up time, or there are jobs
+/// whose duration is not known yet.
+fn is_load_unmeasured(forecast: Forecast<'_>) -> bool {
+    let Forecast { demand, setting, backlog } = forecast;
+    let is_idle = demand.fast_rate == 0.0 && backlog == 0.0;
+    demand.measured < setting.startup || (!demand.has_duration() && !is_idle)
 }
 
 /// Returns the size that gives a slot to every running and waiting job (ANA-G9).

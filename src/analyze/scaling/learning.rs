@@ -181,11 +181,10 @@ impl Learner {
         // With a short queue, the workers may have run out of jobs between the two samples.
         let is_queue_short = backlog.min(earlier_backlog) < (jobs / SHORT_QUEUE_DIVISOR).max(1.0);
         if is_queue_short {
-            let saturated = false;
-            let judgement = self.judge.judge(latest, saturated, context);
-            self.start_over();
+            let verdict = self.judge_unsaturated(latest, context);
+            // The next period still starts with these samples.
             self.sampled = Some((now, backlog, pool.ready()));
-            return if let Judgement::Done(verdict) = judgement { verdict } else { None };
+            return verdict;
         }
 
         self.measure_startup(now, latest, samples.has_running_work, assumed);
@@ -193,15 +192,34 @@ impl Learner {
         if self.judge.is_draining(since, pool) {
             return None;
         }
+        self.extend_and_judge(latest, context, assumed)
+    }
+
+    /// Judges a period in which the workers may have been idle, which can only show that added workers helped.
+    /// Then restarts the measurement.
+    fn judge_unsaturated(&mut self, latest: Period, context: Context<'_>) -> Option<Verdict> {
+        let saturated = false;
+        let judgement = self.judge.judge(latest, saturated, context);
+        self.start_over();
+        match judgement {
+            Judgement::Done(verdict) => verdict,
+            Judgement::Undecided => None,
+        }
+    }
+
+    /// Adds `latest`, in which jobs always waited, to the current measurement, and judges that measurement once
+    /// it is long enough.
+    fn extend_and_judge(
+        &mut self,
+        latest: Period,
+        context: Context<'_>,
+        assumed: Assumed,
+    ) -> Option<Verdict> {
         let full_weight = 1.0;
         self.period = latest.with_earlier(self.period, full_weight);
         let period = self.period;
-        let reference_throughput = self.judge.reference_throughput();
-        // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
-        // look the same until they end.
-        let is_stalled = !assumed.expects_long_jobs && reference_throughput * period.seconds >= STALL_JOBS;
         let can_be_judged =
-            period.is_reliable() || (is_stalled && period.jobs < MIN_JOBS) || self.judge.ends_trial(period);
+            period.is_reliable() || self.has_stalled(period, assumed) || self.judge.ends_trial(period);
         if !can_be_judged {
             return None;
         }
@@ -212,6 +230,16 @@ impl Learner {
         let Judgement::Done(verdict) = self.judge.judge(period, saturated, context) else { return None };
         self.period = Period::default();
         verdict
+    }
+
+    /// Returns whether few jobs finished in a period in which the earlier throughput would have finished many.
+    /// Such a period never becomes reliable, but can still be compared with the earlier one.
+    fn has_stalled(&self, period: Period, assumed: Assumed) -> bool {
+        if assumed.expects_long_jobs {
+            return false; // Long jobs look like a stall until they end.
+        }
+        let expected_jobs = self.judge.reference_throughput() * period.seconds;
+        expected_jobs >= STALL_JOBS && period.jobs < MIN_JOBS
     }
 
     /// Learns how many jobs a worker runs at once, from a `period` in which jobs were waiting. Only a steady

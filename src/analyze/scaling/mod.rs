@@ -108,6 +108,13 @@ struct Recommendation {
     brake: Option<BrakeChange>,
 }
 
+impl Recommendation {
+    /// Returns this recommendation for a later window. One that kept the size follows the pool's current size.
+    fn repeat(self, current_size: Interval) -> Self {
+        if self.keeps_size { Self { size: current_size, ..self } } else { self }
+    }
+}
+
 impl Scaler {
     /// Creates the scaler for a policy with a capacity model or a goal. Returns `None` for any other
     /// condition, or if the policy has no action.
@@ -260,35 +267,49 @@ impl Scaler {
         let series: &[JobSeries] =
             self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series);
         let jobs = JobReadings::new(series, &input);
-        // The readings are arrivals, work, completions and backlog. From rules 4 on, missing ones are
-        // derived.
         let readings = match &mut self.model {
+            // From rules 4 on, a goal derives the series that the engine does not export.
             Model::CheckedGoal(_, checks) => checks.balance.complete(now, time.speed(), jobs),
             Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| input.reading(index)),
         };
         let samples = read_samples(now, readings, jobs, time);
-
-        let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return None };
-        let new_verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
-        *verdict = new_verdict.map(|verdict| verdict == Verdict::Helped);
         let [arrivals, work, completions, backlog] = readings;
-        let is_incomplete = |reading: IndicatorReading| {
-            has_lost_samples(reading) || reading.value().is_some_and(Interval::is_unbounded)
-        };
-        // ANA-L2: missing samples would understate the throughput, so its measurement restarts.
-        if [work, completions, backlog].into_iter().any(is_incomplete) {
-            learner.interrupt();
-        }
+        let workload = WorkloadReadings { work, completions, backlog };
+        self.learn_throughput(samples, workload, assumed);
 
         let recommendation = if let Model::Capacity { detector, .. } = &mut self.model {
-            let size = detector
-                .observe(moment, arrivals, WorkloadReadings { work, completions, backlog })?
-                .observed?;
+            let size = detector.observe(moment, arrivals, workload)?.observed?;
             Recommendation { at: moment.window_end(), size, unlimited: None, keeps_size: false, brake: None }
         } else {
             self.pursue_goal(moment, samples, readings, jobs.running.and_then(|running| running.value()))?
         };
 
+        Some(self.limit_and_report(moment, recommendation, assumed))
+    }
+
+    /// Measures the pool's throughput in one window, and stores the verdict on added workers if there is one.
+    fn learn_throughput(&mut self, samples: Option<Samples>, workload: WorkloadReadings, assumed: Assumed) {
+        let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return };
+        let new_verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
+        *verdict = new_verdict.map(|verdict| verdict == Verdict::Helped);
+        let is_incomplete = |reading: IndicatorReading| {
+            has_lost_samples(reading) || reading.value().is_some_and(Interval::is_unbounded)
+        };
+        // ANA-L2: missing samples would understate the throughput, so its measurement restarts.
+        if [workload.work, workload.completions, workload.backlog].into_iter().any(is_incomplete) {
+            learner.interrupt();
+        }
+    }
+
+    /// Stores the recommendation, and returns it as a symptom, capped at the size beyond which workers do not
+    /// help.
+    fn limit_and_report(
+        &mut self,
+        moment: WindowContext,
+        recommendation: Recommendation,
+        assumed: Assumed,
+    ) -> DetectedSymptom {
+        let now = ModelTime::new(moment.length).at(moment.window_end());
         let needed_size = recommendation.size.low;
         let limit = self.size_limit(now, needed_size.to_f64(), assumed);
         // A limit that only awaits a second measurement is not reported as a bottleneck.
@@ -296,12 +317,12 @@ impl Scaler {
         let unlimited = has_bottleneck.then_some(needed_size);
         self.state.newest = Some(Recommendation { unlimited, ..recommendation });
         let size = limit.map_or(recommendation.size, Interval::point);
-        Some(DetectedSymptom {
+        DetectedSymptom {
             symptom: Symptom::Capacity,
             since: moment.now,
             observed: Some(size),
             against: unlimited.unwrap_or(Quantity::ZERO),
-        })
+        }
     }
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it.
@@ -381,9 +402,7 @@ impl Scaler {
         let current_size = Interval::point(to_quantity(pool.size));
         // Decide only on a new sample of the backlog. Until then, repeat the previous decision.
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
-            let previous = (*newest)?;
-            let size = if previous.keeps_size { current_size } else { previous.size };
-            return Some(Recommendation { size, ..previous });
+            return newest.map(|previous| previous.repeat(current_size));
         }
 
         let has_complete_rates = !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
@@ -396,10 +415,7 @@ impl Scaler {
             size,
             unlimited: None,
             keeps_size: size == current_size,
-            brake: (brake.is_some() && decision.brakes != *is_braked).then(|| BrakeChange {
-                engages: decision.brakes,
-                waits: (to_real_seconds(decision.expected_wait, time), to_real_seconds(setting.wait, time)),
-            }),
+            brake: if brake.is_some() { brake_change_for(decision, setting, time) } else { None },
         })
     }
 }
@@ -450,6 +466,15 @@ fn size_for_first_samples(
     }
 }
 
+/// Returns the change of the brake that `decision` calls for, or `None` if the brake is already in that position.
+fn brake_change_for(decision: Decision, setting: Setting<'_>, time: ModelTime) -> Option<BrakeChange> {
+    if decision.brakes == setting.is_braked {
+        return None;
+    }
+    let waits = (to_real_seconds(decision.expected_wait, time), to_real_seconds(setting.wait, time));
+    Some(BrakeChange { engages: decision.brakes, waits })
+}
+
 /// Converts the model's seconds to real ones, rounded to a tenth.
 fn to_real_seconds(model_seconds: f64, time: ModelTime) -> Quantity {
     to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0)
@@ -466,14 +491,10 @@ fn learn_demand(
     readings: [IndicatorReading; 4],
     setting: &mut Setting<'_>,
 ) {
-    let WindowContext { rules, length, .. } = moment;
+    let rules = moment.rules;
     let [arrivals, work, completions, backlog] = readings;
-    // ANA-G8: a counter that may only be between its first exports does not count as zero arrivals.
-    if let IndicatorReading::NoSamples { since: Some(since), .. } = arrivals
-        && rules.checks_goals()
-        && demand.awaits_first_export(samples.now - ModelTime::new(length).at(since))
-    {
-        samples.arrivals = None;
+    if is_between_first_exports(moment, arrivals, demand, samples.now) {
+        samples.arrivals = None; // ANA-G8: this silence does not mean zero arrivals.
     }
 
     let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
@@ -498,10 +519,34 @@ fn learn_demand(
     let workload = WorkloadReadings { work, completions, backlog };
     setting.pace = checks.map(|checks| checks.observe(samples, workload, demand, *setting));
 
-    // Without a duration or a gauge, the age of the jobs that are believed to run is used as the duration.
-    // From rules 4 on, that estimate is dropped if the readings contradict it.
+    if rules.tracks_senders() {
+        drop_disproven_job_estimate(demand, samples, arrivals, completions);
+    }
+}
+
+/// Returns whether the counter of arrivals may be silent only because it is between its first exports. Always
+/// `false` before rules 4.
+fn is_between_first_exports(
+    moment: WindowContext,
+    arrivals: IndicatorReading,
+    demand: &Demand,
+    now: f64,
+) -> bool {
+    let IndicatorReading::NoSamples { since: Some(since), .. } = arrivals else { return false };
+    let silent_for = now - ModelTime::new(moment.length).at(since);
+    moment.rules.checks_goals() && demand.awaits_first_export(silent_for)
+}
+
+/// Forgets the jobs that are believed to run or wait, if the readings show that they have ended. Without a
+/// measured duration or a gauge of running jobs, their growing age would be used as the job duration.
+fn drop_disproven_job_estimate(
+    demand: &mut Demand,
+    samples: Samples,
+    arrivals: IndicatorReading,
+    completions: IndicatorReading,
+) {
     let uses_age_as_duration = !demand.has_duration() && samples.running.is_none();
-    if rules.tracks_senders() && uses_age_as_duration && have_first_jobs_ended(arrivals, completions) {
+    if uses_age_as_duration && have_first_jobs_ended(arrivals, completions) {
         demand.running = 0.0;
         demand.backlog = 0.0;
     }

@@ -62,14 +62,8 @@ impl Progress {
     /// must already include this window.
     pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
         let was_export_lost = std::mem::take(&mut self.lacks_export);
-        if was_export_lost && finished > 0.0 {
-            // The jobs of a lost delta are never counted, so the others would look long.
-            self.counted = None;
-            self.periods = Default::default();
-        }
         if finished > 0.0 {
-            self.overdue = 0.0;
-            self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
+            self.record_completion(was_export_lost, demand);
         }
         // The first count only starts a period.
         let Some((since, running_before)) = self.counted.replace((now, demand.running)) else { return };
@@ -85,7 +79,22 @@ impl Progress {
         {
             self.overdue += work / duration;
         }
-        // A stall may be due to long jobs, so keep count of the unfinished ones from now on.
+        self.track_unfinished_jobs(now, demand);
+    }
+
+    /// Ends any stall because a job has finished, and stores the duration to expect of the next one.
+    fn record_completion(&mut self, was_export_lost: bool, demand: &Demand) {
+        if was_export_lost {
+            // The jobs of the lost export are never counted, so the others would look long.
+            self.counted = None;
+            self.periods = Default::default();
+        }
+        self.overdue = 0.0;
+        self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
+    }
+
+    /// Starts or continues counting the unfinished jobs during a stall, because it may be due to long jobs.
+    fn track_unfinished_jobs(&mut self, now: f64, demand: &Demand) {
         if self.is_stalled() && demand.backlog > 0.0 {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));

@@ -104,23 +104,7 @@ impl AutoDetector {
     /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
     /// produce.
     pub(super) fn is_valid(&self) -> bool {
-        let JumpDetector {
-            previous, trend, samples, mean_error, peaks, block_peak, scale, jump, steps, ..
-        } = &self.jumps;
-        let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|jump| jump.expected)];
-        self.outlier.is_valid()
-            && *samples < MAX_COUNT
-            && jump.is_none_or(|jump| {
-                jump.samples <= MAX_RECOVERY_SAMPLES && (jump.remaining / jump.size).is_finite()
-            })
-            && is_plausible_non_negative(self.jumps.outage_share)
-            && steps.len() <= MAX_STEPS
-            && steps
-                .iter()
-                .chain(jump.iter().filter_map(|jump| jump.step.as_ref()))
-                .all(|step| step.size.is_finite())
-            && values.into_iter().flatten().all(has_plausible_magnitude)
-            && peaks.iter().chain([mean_error, block_peak, scale]).copied().all(is_plausible_non_negative)
+        self.outlier.is_valid() && self.jumps.is_valid()
     }
 }
 
@@ -176,6 +160,16 @@ impl Step {
         let is_from_earlier_day = age > SCHEDULE_TOLERANCE && age < STEP_MEMORY;
         let has_similar_size = (0.5..=2.0).contains(&(self.size / earlier.size));
         is_on_time && is_from_earlier_day && has_similar_size
+    }
+}
+
+impl Jump {
+    /// Returns whether a decoded jump holds only numbers that real samples could produce.
+    fn is_valid(self) -> bool {
+        self.samples <= MAX_RECOVERY_SAMPLES
+            && has_plausible_magnitude(self.expected)
+            && (self.remaining / self.size).is_finite()
+            && self.step.is_none_or(|step| step.size.is_finite())
     }
 }
 
@@ -235,56 +229,87 @@ impl JumpDetector {
         }
     }
 
-    /// Returns the verdict on `value`, which may continue the last jump, undo it or start a new one (AUTO-3,
-    /// AUTO-4, AUTO-6).
-    ///
-    /// A jump is a value at least `threshold` from its `forecast`. It lasts while the series stays half of
-    /// that distance from its old level. A lasting jump is a step.
-    fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
-        let usual = self.mean_error;
-        let verdict = |predicted: f64, min_distance: f64, since| {
-            let seen = Anomaly::Surprise { value, predicted, usual };
-            DetectorVerdict::new((value - predicted).abs() / min_distance, Explanation { seen, since })
-        };
-        if let Some(mut jump) = self.jump.take() {
-            let Jump { expected, since, samples, size, is_scheduled, .. } = jump;
-            let against_old_level = verdict(expected, threshold / 2.0, since);
-            // On a wave, the series recovers to another level than the one from before the jump.
-            jump.remaining += value - forecast;
-            let remaining_fraction = jump.remaining / size;
-            let has_recovered = remaining_fraction < RECOVERED_FRACTION;
-            // The jump continues. If it lasts long enough, it is a step, which may be part of a schedule.
-            if against_old_level.finding.is_some() && !has_recovered {
-                if at.since(since) >= MIN_STEP_DURATION
-                    && let Some(step) = jump.step.take()
-                {
-                    self.remember(step);
-                }
-                jump.samples = MAX_RECOVERY_SAMPLES.min(samples + 1);
-                // Keep the jump while its recovery may still come, or while it may still become a step.
-                if samples < MAX_RECOVERY_SAMPLES || jump.step.is_some() {
-                    self.jump = Some(jump);
-                }
-            }
-            // AUTO-4: a jump is reported only for its first few samples.
-            if samples < MAX_FINDING_SAMPLES && !is_scheduled && !has_recovered {
-                return against_old_level;
-            }
-            // A move in the opposite direction is a recovery, unless it overshoots by a whole jump.
-            let is_opposite = (value - forecast) / size < 0.0;
-            let is_jump_back = is_opposite && remaining_fraction > -1.0;
-            if is_jump_back {
-                return DetectorVerdict::QUIET; // AUTO-4: a recovery is not reported.
-            }
-        }
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
+    fn is_valid(&self) -> bool {
+        let Self { previous, trend, samples, mean_error, peaks, block_peak, scale, jump, steps, .. } = self;
+        let is_forecast_valid = previous.is_none_or(|(_, value)| has_plausible_magnitude(value))
+            && has_plausible_magnitude(*trend);
+        let are_errors_valid =
+            peaks.iter().chain([mean_error, block_peak, scale]).copied().all(is_plausible_non_negative);
+        let are_steps_valid = steps.len() <= MAX_STEPS && steps.iter().all(|step| step.size.is_finite());
+        *samples < MAX_COUNT
+            && is_plausible_non_negative(self.outage_share)
+            && is_forecast_valid
+            && are_errors_valid
+            && are_steps_valid
+            && jump.is_none_or(Jump::is_valid)
+    }
 
-        let against_forecast = verdict(forecast, threshold, at);
+    /// Returns the verdict on `value`, which may continue the last jump, undo it or start a new one. A jump is
+    /// a value at least `threshold` from its `forecast` (AUTO-3).
+    fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
+        if let Some(verdict) = self.follow_last_jump(at, value, forecast, threshold) {
+            return verdict;
+        }
+        let against_forecast = self.compare(value, forecast, threshold, at);
         if against_forecast.finding.is_none() {
             return against_forecast;
         }
         // AUTO-6: a new jump is not reported if similar steps began at this time on earlier days.
         let is_scheduled = self.start_jump(at, value, forecast);
         if is_scheduled { DetectorVerdict::QUIET } else { against_forecast }
+    }
+
+    /// Returns a verdict that has a finding if `value` is at least `min_distance` from `predicted`.
+    fn compare(&self, value: f64, predicted: f64, min_distance: f64, since: UnixMillis) -> DetectorVerdict {
+        let seen = Anomaly::Surprise { value, predicted, usual: self.mean_error };
+        DetectorVerdict::new((value - predicted).abs() / min_distance, Explanation { seen, since })
+    }
+
+    /// Continues or ends the last jump, which lasts while the series stays half of `threshold` from its old
+    /// level (AUTO-4). Returns `None` if that jump does not explain `value`, which may then be a new jump.
+    fn follow_last_jump(
+        &mut self,
+        at: UnixMillis,
+        value: f64,
+        forecast: f64,
+        threshold: f64,
+    ) -> Option<DetectorVerdict> {
+        let mut jump = self.jump.take()?;
+        let against_old_level = self.compare(value, jump.expected, threshold / 2.0, jump.since);
+        // On a wave, the series does not return to its old level, so later errors can also undo the jump.
+        jump.remaining += value - forecast;
+        let remaining_fraction = jump.remaining / jump.size;
+        let has_recovered = remaining_fraction < RECOVERED_FRACTION;
+        if against_old_level.finding.is_some() && !has_recovered {
+            self.extend_jump(jump, at);
+        }
+
+        // A jump is reported only for its first few samples.
+        let is_reportable = jump.samples < MAX_FINDING_SAMPLES && !jump.is_scheduled;
+        if is_reportable && !has_recovered {
+            return Some(against_old_level);
+        }
+        // A move in the opposite direction is a recovery, unless it overshoots by a whole jump.
+        let is_opposite = (value - forecast) / jump.size < 0.0;
+        let is_recovery = is_opposite && remaining_fraction > -1.0;
+        is_recovery.then_some(DetectorVerdict::QUIET)
+    }
+
+    /// Counts one more sample of `jump`. A jump that has lasted long enough is remembered as a step, which may
+    /// be part of a schedule (AUTO-6).
+    fn extend_jump(&mut self, mut jump: Jump, at: UnixMillis) {
+        if at.since(jump.since) >= MIN_STEP_DURATION
+            && let Some(step) = jump.step.take()
+        {
+            self.remember(step);
+        }
+        let may_recover = jump.samples < MAX_RECOVERY_SAMPLES;
+        let may_become_step = jump.step.is_some();
+        if may_recover || may_become_step {
+            self.jump = Some(Jump { samples: MAX_RECOVERY_SAMPLES.min(jump.samples + 1), ..jump });
+        }
     }
 
     /// Starts tracking a jump from `forecast` to `value`. Returns whether similar steps began at this time on

@@ -92,19 +92,9 @@ impl IncidentDetector {
         let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
         let (is_known, is_recurrence) = self.match_incidents(value);
-        if !is_known && novel.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH) {
-            if self.incidents.len() == MAX_INCIDENTS {
-                self.incidents.pop_front();
-            }
-            // INCIDENTS-1: remember a strong finding, so that it is reported again when it recurs.
-            let tolerance = MATCH_TOLERANCE * distance;
-            self.incidents.push_back(RememberedIncident {
-                value,
-                tolerance,
-                samples_since_match: 0,
-                matching_samples: 1,
-                recurrences: 0.0,
-            });
+        let is_strong_finding = novel.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH);
+        if is_strong_finding && !is_known {
+            self.remember_incident(value, distance);
         }
         let usual = self.usual_distance.mean();
         self.usual_distance.push(distance, MOVING_AVERAGE_SAMPLES);
@@ -117,6 +107,21 @@ impl IncidentDetector {
             return DetectorVerdict::new(RECURRENCE_STRENGTH, Explanation { seen, since: sample.at });
         }
         verdict
+    }
+
+    /// Remembers a value that was `distance` from the mean, so that it is reported again when it recurs
+    /// (INCIDENTS-1). Forgets the oldest incident if the list is full.
+    fn remember_incident(&mut self, value: f64, distance: f64) {
+        if self.incidents.len() == MAX_INCIDENTS {
+            self.incidents.pop_front();
+        }
+        self.incidents.push_back(RememberedIncident {
+            value,
+            tolerance: MATCH_TOLERANCE * distance,
+            samples_since_match: 0,
+            matching_samples: 1,
+            recurrences: 0.0,
+        });
     }
 
     pub(super) fn is_valid(&self) -> bool {

@@ -116,22 +116,29 @@ impl LevelShift {
         // If the history is linear, compare with its line, so that a trend is not a shift.
         let level = self.line.prediction().unwrap_or(self.level);
         self.line.push(value);
-        let deviation = value - level;
         if self.samples <= WARM_UP_SAMPLES {
             // SHIFT-1: use plain means during the warm-up.
+            let deviation = value - level;
             let weight = 1.0 / count_to_f64(self.samples);
             self.level = level + weight * deviation;
             self.usual_deviation += weight * (deviation.abs() - self.usual_deviation);
             return DetectorVerdict::QUIET;
         }
+        self.test_for_shift(sample.at, value, level)
+    }
+
+    /// Adds the deviation of `value` from `level` to the cumulative sums, and returns the verdict. After a
+    /// shift, the detector restarts from the new level. Otherwise it learns from the value.
+    fn test_for_shift(&mut self, at: UnixMillis, value: f64, level: f64) -> DetectorVerdict {
+        let deviation = value - level;
         // The floor avoids a division by zero, and the clamp keeps one spike from counting as a shift.
         let usual_deviation = self.usual_deviation.max(1e-6 * (level.abs() + 1e-3));
         let scaled_deviation = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
         // SHIFT-2: one cumulative sum tracks upward shifts, and the other downward ones.
-        self.up.push(scaled_deviation, sample.at, value);
-        self.down.push(-scaled_deviation, sample.at, value);
+        self.up.push(scaled_deviation, at, value);
+        self.down.push(-scaled_deviation, at, value);
         let larger_sum = if self.up.sum >= self.down.sum { self.up } else { self.down };
-        let since = larger_sum.since.unwrap_or(sample.at);
+        let since = larger_sum.since.unwrap_or(at);
         let new_level = larger_sum.value_total / count_to_f64(larger_sum.value_count.max(1));
         let verdict = DetectorVerdict::new(
             larger_sum.sum / CUSUM_THRESHOLD,
@@ -139,11 +146,7 @@ impl LevelShift {
         );
         if verdict.score >= FINDING_THRESHOLD {
             // SHIFT-4: a level that the series has had several times is a daily cycle, not an incident.
-            let earlier_visits = self
-                .past_levels
-                .iter()
-                .filter(|past_level| (new_level - **past_level).abs() <= MATCH_TOLERANCE * usual_deviation)
-                .count();
+            let earlier_visits = self.count_visits(new_level, usual_deviation);
             self.restart_after_shift(level, new_level, usual_deviation);
             if earlier_visits >= VISITS_UNTIL_LEVEL_IS_NORMAL {
                 return DetectorVerdict::QUIET;
@@ -157,6 +160,12 @@ impl LevelShift {
         verdict
     }
 
+    /// Returns how many of the series' past levels are close to `level`.
+    fn count_visits(&self, level: f64, usual_deviation: f64) -> usize {
+        let tolerance = MATCH_TOLERANCE * usual_deviation;
+        self.past_levels.iter().filter(|past_level| (level - **past_level).abs() <= tolerance).count()
+    }
+
     /// Remembers `old_level`, and starts over with `new_level` as the first sample (SHIFT-3).
     fn restart_after_shift(&mut self, old_level: f64, new_level: f64, usual_deviation: f64) {
         let mut past_levels = std::mem::take(&mut self.past_levels);
@@ -167,6 +176,8 @@ impl LevelShift {
         *self = Self { level: new_level, usual_deviation, samples: 1, past_levels, ..Self::new() };
     }
 
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
     pub(super) fn is_valid(&self) -> bool {
         let Self { level, line, usual_deviation, samples, up, down, past_levels } = self;
         has_plausible_magnitude(*level)

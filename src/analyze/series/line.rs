@@ -73,9 +73,11 @@ impl LinearTrend {
         }
     }
 
+    /// Returns whether a decoded state is bounded in size and holds only numbers that real samples could
+    /// produce.
     pub(super) fn is_valid(&self) -> bool {
         let Self { block_size, means, sum, values_in_block, values, fit } = self;
-        let fits =
+        let is_fit_valid =
             fit.is_none_or(|fit| has_plausible_magnitude(fit.start) && has_plausible_magnitude(fit.slope));
         (INITIAL_BLOCK_SIZE..MAX_COUNT).contains(block_size)
             && means.len() < MAX_BLOCKS
@@ -83,7 +85,7 @@ impl LinearTrend {
             && has_plausible_magnitude(*sum)
             && values_in_block < block_size
             && *values < MAX_COUNT
-            && fits
+            && is_fit_valid
     }
 
     /// Fits a least-squares line to the block means. Returns `None` if they are constant or it fits poorly.
@@ -103,7 +105,10 @@ impl LinearTrend {
         }
         // A line that is already accepted has a lower bar, so that the result does not flap.
         let min_r_squared = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
-        if y_squares <= 0.0 || xy_products * xy_products < min_r_squared * x_squares * y_squares {
+        let is_constant = y_squares <= 0.0;
+        // R squared is `xy_products² / (x_squares * y_squares)`.
+        let fits_poorly = xy_products * xy_products < min_r_squared * x_squares * y_squares;
+        if is_constant || fits_poorly {
             return None;
         }
         // Convert from blocks to single values. Each mean lies at the middle of its block.

@@ -160,14 +160,12 @@ impl Outlier {
         let distance = (value - level).abs();
         // OUTLIER-2: if all values were equal, the usual distance is a millionth of the level.
         let usual = self.usual_distance.max(1e-6 * (level.abs() + 1e-3));
-        // OUTLIER-3 and OUTLIER-5: frequent outliers raise the threshold.
-        let frequent_distance = self.largest[FREQUENT_FINDING_COUNT - 1];
-        let start_threshold =
-            threshold_factor(self.sensitivity) * DEVIATION_THRESHOLD_FACTOR * usual.max(frequent_distance);
+        let start_threshold = self.start_threshold(usual);
+        let (run_length, _) = self.run;
+        let follows_outlier = run_length > 0;
         // OUTLIER-6: a finding lasts until the value is back within half the distance that starts one.
-        let (run_length, run_peak) = self.run;
         let threshold =
-            if run_length == 0 { start_threshold } else { start_threshold / DEVIATION_THRESHOLD_FACTOR };
+            if follows_outlier { start_threshold / DEVIATION_THRESHOLD_FACTOR } else { start_threshold };
         let nearest = self.nearest_value_at_time_of_day(sample.at, value);
         // A value that is usual for its time of day is no outlier.
         let daily_cap = nearest.map_or(f64::INFINITY, |nearest| (value - nearest).abs() / usual);
@@ -176,7 +174,7 @@ impl Outlier {
         let predicted = nearest.filter(|nearest| (value - nearest).abs() < distance).unwrap_or(level);
 
         // OUTLIER-8: a frequently sampled series has many isolated spikes, so one alone must be larger.
-        let is_isolated_spike = run_length == 0 && interval < SLOW_SAMPLING_INTERVAL;
+        let is_isolated_spike = !follows_outlier && interval < SLOW_SAMPLING_INTERVAL;
         let reported_strength = if is_isolated_spike {
             strength.min(distance / (SINGLE_SPIKE_FACTOR * start_threshold))
         } else {
@@ -187,18 +185,31 @@ impl Outlier {
             self.end_outlier_run();
             self.learn(sample.at, value);
         } else {
-            // OUTLIER-4: an outlier is not learned from, until so many follow that they are the new normal.
-            self.run = (run_length + 1, run_peak.max(distance));
-            if run_length + 1 == OUTLIERS_UNTIL_NEW_NORMAL {
-                self.end_outlier_run();
-                self.forget_level();
-                self.learn(sample.at, value);
-            }
+            self.extend_outlier_run(sample.at, value, distance);
         }
         DetectorVerdict::new(
             reported_strength,
             Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },
         )
+    }
+
+    /// Returns the distance from the level at which a finding starts (OUTLIER-3). Frequent outliers raise it
+    /// above what the `usual` distance would give (OUTLIER-5).
+    fn start_threshold(&self, usual: f64) -> f64 {
+        let frequent_distance = self.largest[FREQUENT_FINDING_COUNT - 1];
+        threshold_factor(self.sensitivity) * DEVIATION_THRESHOLD_FACTOR * usual.max(frequent_distance)
+    }
+
+    /// Counts one more consecutive outlier, `distance` from the level. It is not learned from, unless so many
+    /// have come in a row that `value` is the new normal (OUTLIER-4).
+    fn extend_outlier_run(&mut self, at: UnixMillis, value: f64, distance: f64) {
+        let (run_length, run_peak) = self.run;
+        self.run = (run_length + 1, run_peak.max(distance));
+        if run_length + 1 == OUTLIERS_UNTIL_NEW_NORMAL {
+            self.end_outlier_run();
+            self.forget_level();
+            self.learn(at, value);
+        }
     }
 
     /// Restarts the warm-up, but keeps the daily pattern and the largest past outliers.

@@ -97,22 +97,22 @@ impl Stall {
         completed: CompletionState,
         backlog: BacklogState,
     ) -> DetectorVerdict {
-        let was_waiting_since = self.waiting_since;
         match backlog {
             // A queue without work is idle, not stalled.
             BacklogState::Empty => {
                 self.waiting_since = None;
                 return DetectorVerdict::QUIET;
             }
-            BacklogState::Waiting => self.waiting_since = was_waiting_since.or(Some(at)),
+            BacklogState::Waiting => {}
         }
-        let since = was_waiting_since.unwrap_or(at);
+        let was_waiting = self.waiting_since.is_some();
+        let since = *self.waiting_since.get_or_insert(at);
         let silent = duration_to_seconds(at.since(since));
         if completed == CompletionState::Some {
             self.completions = self.completions.saturating_add(1);
             self.waiting_since = Some(at);
-            // STALL-2: intervals without a backlog are ignored.
-            if was_waiting_since.is_some() {
+            // STALL-2: only an interval in which work was waiting is learned from.
+            if was_waiting {
                 self.usual_interval_s = (self.usual_interval_s * INTERVAL_DECAY).max(silent);
             }
             return DetectorVerdict::QUIET;
