@@ -86,15 +86,31 @@ impl BacktestAgent {
         since_begin: Millis,
         now: UnixMillis,
     ) -> Vec<EncodedCommand> {
-        let heads = feeds.clone().filter_map(|feed| feed.head(self.trust.shard));
+        self.poll_heads(feeds.clone(), since_begin);
+        self.run_steps(feeds, since_begin, now);
+        self.drain_receipts()
+    }
+
+    /// Adopts the newest valid head that the replicas serve. Without one, the agent keeps the head that it has.
+    fn poll_heads<'a>(&mut self, feeds: impl Iterator<Item = &'a Feed>, since_begin: Millis) {
+        let heads = feeds.filter_map(|feed| feed.head(self.trust.shard));
         let admitted = heads
             .filter_map(|head| admit_head(&self.trust, self.memory.head(), &head.envelope().to_json()).ok());
-        // Without a new valid head, the agent continues with the one that it has.
         if let Ok(Some(head)) = newest_head(admitted.collect()) {
             self.freshness.record_head(&head, since_begin);
             self.memory.store_head_if_newer(&head);
             self.head = Some(head);
         }
+    }
+
+    /// Carries out the steps that the production agent's logic asks for, until it has finished one plan or has
+    /// nothing to do.
+    fn run_steps<'a>(
+        &mut self,
+        feeds: &(impl Iterator<Item = &'a Feed> + Clone),
+        since_begin: Millis,
+        now: UnixMillis,
+    ) {
         let mut plan = None;
         let mut observed = None;
         // Fetching and reading only gather inputs for the next step. Any other step ends this poll.
@@ -132,7 +148,6 @@ impl BacktestAgent {
                 AgentStep::Wait(_) | AgentStep::Discard(_) | AgentStep::Stop(_) => break,
             }
         }
-        self.drain_receipts()
     }
 
     /// Applies a logged plan without polling for a head, and returns the receipts to submit (BACKTEST-R2).

@@ -92,25 +92,14 @@ impl ArrivalColumns {
         // Each entry is a column's index, and the microseconds of work that each unit in it adds to a job.
         let mut per = Vec::new();
         for (name, us_per_unit) in &work.per {
-            if !table.has_header() {
-                return Err(header_error(format!(
-                    "there is no column {name}, because the file has no header row"
-                )));
-            }
-            let Some(column) = table.column_index(name) else {
-                let columns = table.column_names().join(", ");
-                return Err(header_error(format!("there is no column {name}; the columns are {columns}")));
-            };
-            per.push((column, *us_per_unit));
+            per.push((find_duration_column(table, name)?, *us_per_unit));
         }
         let count = table.column_index(COUNT_COLUMN);
-        // A single unused column most likely holds the counts. Ignoring it would make each row one job.
-        let others: Vec<usize> = table.value_columns().collect();
-        if per.is_empty()
-            && count.is_none()
-            && let [other] = others[..]
-        {
-            let name = &table.column_names()[other];
+        let uses_no_column = per.is_empty() && count.is_none();
+        let value_columns: Vec<usize> = table.value_columns().collect();
+        if uses_no_column && let [only_column] = value_columns[..] {
+            // This column most likely holds the counts. Ignoring it would make each row one job.
+            let name = &table.column_names()[only_column];
             return Err(header_error(format!(
                 "the column {name} is not used; rename it to `count` if it holds the number of jobs \
                  per row"
@@ -157,6 +146,18 @@ fn parse_whole_number(text: &str) -> Option<u64> {
     let zeros = exponent.parse::<u32>().ok()?.checked_sub(u32::try_from(fraction.len()).ok()?)?;
     let number = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(10_u64.checked_pow(zeros)?)?;
     (number < 10_u64.pow(18)).then_some(number)
+}
+
+/// Returns the index of a column that the duration model names.
+fn find_duration_column(table: &CsvTable<'_>, name: &str) -> Result<usize, TableError> {
+    let header_error = |why| TableError { line: table.header_line(), column: None, why };
+    if !table.has_header() {
+        return Err(header_error(format!("there is no column {name}, because the file has no header row")));
+    }
+    table.column_index(name).ok_or_else(|| {
+        let columns = table.column_names().join(", ");
+        header_error(format!("there is no column {name}; the columns are {columns}"))
+    })
 }
 
 /// Spreads each row's jobs evenly over the time until the next row. Returns `None` if there are no jobs or

@@ -181,24 +181,34 @@ impl BaselineScenario {
         let mut period_steps = steps.next_power_of_two();
         while period_steps >= min_period_steps {
             for from in (0..steps).step_by(period_steps) {
-                loop {
-                    let mut smaller = schedule.clone();
-                    let part = from..(from + period_steps).min(steps);
-                    for workers in &mut smaller.workers[part] {
-                        *workers = workers.saturating_sub(1);
-                    }
-                    match self.run_schedule(&smaller) {
-                        Some(measured) if measured.account.worker_ms < best.account.worker_ms => {
-                            schedule = smaller;
-                            best = measured;
-                        }
-                        Some(_) | None => break,
-                    }
+                let period = from..(from + period_steps).min(steps);
+                while let Some((smaller, measured)) =
+                    self.try_one_worker_less(&schedule, period.clone(), best)
+                {
+                    schedule = smaller;
+                    best = measured;
                 }
             }
             period_steps /= 2;
         }
         best
+    }
+
+    /// Returns `schedule` with one worker less in the steps of `period`, and its result. Returns `None` unless
+    /// that schedule meets the service level and is cheaper than `best`.
+    fn try_one_worker_less(
+        &self,
+        schedule: &Schedule,
+        period: std::ops::Range<usize>,
+        best: BaselineResult,
+    ) -> Option<(Schedule, BaselineResult)> {
+        let mut smaller = schedule.clone();
+        for workers in &mut smaller.workers[period] {
+            *workers = workers.saturating_sub(1);
+        }
+        let measured = self.run_schedule(&smaller)?;
+        let is_cheaper = measured.account.worker_ms < best.account.worker_ms;
+        is_cheaper.then_some((smaller, measured))
     }
 
     /// Runs a schedule. Returns `None` if it leaves jobs unfinished or violates the service level.
@@ -337,28 +347,31 @@ impl TargetTrackingAutoscaler {
         }
 
         let current = self.stabilizer.current;
-        let is_within_tolerance =
-            |percent: u64| percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
-        let size_for_target = |percent: u64, workers: u64| {
-            u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
-        };
         let percent_of_ready = busy_ms * 100 / ready_ms;
         let is_already_scaling_up = percent_of_ready > self.target_percent && starting > 0;
         if !is_already_scaling_up {
-            if is_within_tolerance(percent_of_ready) {
-                return current;
-            }
-            return size_for_target(percent_of_ready, ready);
+            return self.size_for_target(percent_of_ready, ready);
         }
         // Count starting workers as unused, so that capacity that was already requested is not requested
         // again.
         let all = ready + starting;
         let percent_of_all = busy_ms * 100 * ready / (ready_ms * all);
-        // The ready workers are overloaded, so the corrected utilisation must never shrink the pool.
-        if is_within_tolerance(percent_of_all) || percent_of_all < self.target_percent {
-            return current;
+        if percent_of_all < self.target_percent {
+            return current; // The starting workers will be enough.
         }
-        size_for_target(percent_of_all, all).max(current)
+        // The ready workers are overloaded, so the pool must not shrink.
+        self.size_for_target(percent_of_all, all).max(current)
+    }
+
+    /// Returns the size at which the load of `workers` that are `percent` busy gives the target utilisation.
+    /// Returns the current size if `percent` is within the tolerance of that target.
+    fn size_for_target(&self, percent: u64, workers: u64) -> u32 {
+        let is_within_tolerance =
+            percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
+        if is_within_tolerance {
+            return self.stabilizer.current;
+        }
+        u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
     }
 }
 

@@ -18,6 +18,7 @@ use quorate_cycle::{
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, GenesisError},
+    head::Head,
     root::VerifiedRoot,
 };
 use quorate_execute::feed::Feed;
@@ -294,36 +295,43 @@ impl BacktestCommittee {
                     }
                 }
             }
-            DriverOutput::Decided(decided) if is_first => {
-                let vetoes = self.replicas[me.as_usize()].driver.cycle().vetoes_in(decided.cycle);
-                self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
-                for vetoed in vetoes {
-                    let is_new = self.vetoes.insert(vetoed);
-                    if is_new {
-                        self.notifications.push(CommitteeNotification::Vetoed(Box::new(vetoed.clone())));
-                    }
-                }
-            }
-            DriverOutput::ServeHead(head) => {
-                let number = head.document().number;
-                let shard = head.document().shard;
-                self.replicas[me.as_usize()].feed.publish_head(*head);
-                let certifiers = self.head_certifiers.entry((number, shard)).or_default();
-                // Agents are notified once, when enough replicas serve the head to include an honest one.
-                if certifiers.insert(me) && certifiers.len() == self.one_honest {
-                    self.notifications.push(CommitteeNotification::Head(shard));
-                }
-                // The oldest tracked head has reached every replica by now.
-                while self.head_certifiers.len() > MAX_TRACKED_HEADS {
-                    self.head_certifiers.pop_first();
-                }
-            }
+            DriverOutput::Decided(decided) if is_first => self.notify_of_decision(me, decided),
+            DriverOutput::ServeHead(head) => self.serve_head(me, *head),
             // No message is lost in a backtest, and replicas that apply the same log never diverge.
             DriverOutput::AdjustTimers(_)
             | DriverOutput::PlanCertified(_)
             | DriverOutput::ServeAdvice(..)
             | DriverOutput::Alarm(_)
             | DriverOutput::Decided(_) => {}
+        }
+    }
+
+    /// Queues notifications for a control cycle of the replica `me`, and for each of its vetoes that is new.
+    fn notify_of_decision(&mut self, me: ReplicaIndex, decided: CycleResult) {
+        let vetoes = self.replicas[me.as_usize()].driver.cycle().vetoes_in(decided.cycle);
+        self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
+        for vetoed in vetoes {
+            let is_new = self.vetoes.insert(vetoed);
+            if is_new {
+                self.notifications.push(CommitteeNotification::Vetoed(Box::new(vetoed.clone())));
+            }
+        }
+    }
+
+    /// Publishes a head at the replica `me`. Agents are notified once, when enough replicas serve the head to
+    /// include an honest one.
+    fn serve_head(&mut self, me: ReplicaIndex, head: Certified<Head>) {
+        let number = head.document().number;
+        let shard = head.document().shard;
+        self.replicas[me.as_usize()].feed.publish_head(head);
+        let certifiers = self.head_certifiers.entry((number, shard)).or_default();
+        let is_new_certifier = certifiers.insert(me);
+        if is_new_certifier && certifiers.len() == self.one_honest {
+            self.notifications.push(CommitteeNotification::Head(shard));
+        }
+        // The oldest tracked head has reached every replica by now.
+        while self.head_certifiers.len() > MAX_TRACKED_HEADS {
+            self.head_certifiers.pop_first();
         }
     }
 }

@@ -262,9 +262,15 @@ impl QueuePlant {
 
     /// Processes all events that are due at the current time (BACKTEST-Q1).
     fn process_due_events(&mut self) {
+        self.finish_due_jobs_and_startups();
+        self.admit_due_arrivals();
+        self.start_waiting_jobs();
+    }
+
+    /// Makes each worker idle whose job or start-up has ended. A draining worker leaves with its job instead.
+    fn finish_due_jobs_and_startups(&mut self) {
         let now = self.now;
         let totals = &mut self.totals;
-        // Finish the due jobs and start-ups. A draining worker leaves with its job.
         self.workers.retain_mut(|worker| {
             if let Some((ends_at, work_ms)) = worker.current_job()
                 && ends_at <= now
@@ -281,11 +287,19 @@ impl QueuePlant {
             }
             true
         });
-        // Then admit the arrivals, and give waiting jobs to idle workers.
+    }
+
+    fn admit_due_arrivals(&mut self) {
+        let now = self.now;
         while let Some(job) = self.next_job().copied().filter(|job| job.at_ms <= now) {
             self.waiting.push_back(job);
             self.totals.arrived += 1;
         }
+    }
+
+    /// Gives the waiting jobs to idle workers, oldest job first.
+    fn start_waiting_jobs(&mut self) {
+        let now = self.now;
         for worker in self.workers.iter_mut().filter(|worker| worker.is_idle()) {
             let Some(job) = self.waiting.pop_front() else { break };
             self.totals.longest_wait_ms = self.totals.longest_wait_ms.max(now - job.at_ms);

@@ -256,21 +256,26 @@ impl ReplayLoop {
     fn record_cycle(&mut self, result: &CycleResult) {
         let window = self.genesis.parameters.window;
         let at_ms = result.window.end_time(window);
-        // This window lies after the end of the recording.
         if at_ms > self.end {
-            return;
+            return; // This window lies after the end of the recording.
         }
         // `fed` holds the end times of the recorded steps, and those before this window are no longer needed.
         self.fed = self.fed.split_off(&at_ms);
         // A window without a step is a gap in the recording.
         let is_recorded = self.fed.contains(&at_ms);
         self.record_symptom_changes(result, at_ms);
-        let ReplayOutcome { events, totals, .. } = &mut self.outcome;
         if is_recorded {
             for name in &self.firing {
-                totals_of(totals, name).firing_ms += window.as_millis();
+                totals_of(&mut self.outcome.totals, name).firing_ms += window.as_millis();
             }
         }
+        self.record_decisions(result, at_ms, is_recorded);
+    }
+
+    /// Adds an event for each plan of a control cycle. Unless the window is a gap in the recording, also stores
+    /// why a firing policy made no plan.
+    fn record_decisions(&mut self, result: &CycleResult, at_ms: UnixMillis, is_recorded: bool) {
+        let ReplayOutcome { events, totals, .. } = &mut self.outcome;
         for PolicyReport { policy, decision } in &result.report.policies {
             match decision {
                 PolicyDecision::Fired { target, from, to, .. }

@@ -163,14 +163,8 @@ pub fn run_from(
     plant: &mut impl BacktestPlant,
     watch: &mut dyn FnMut(BacktestDetail<'_>),
 ) -> Result<BacktestResult, SettingsError> {
-    let window = genesis.parameters.window;
     let step = settings.step;
-    if step == Millis::ZERO || !window.as_millis().is_multiple_of(step.as_millis()) {
-        return Err(SettingsError::Step { step, window });
-    }
-    if genesis.parameters.grace == Millis::ZERO {
-        return Err(SettingsError::NoGrace);
-    }
+    check_timing(genesis, step)?;
     let mut cluster = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas, start)?;
     let begin = cluster.started_at;
     let mut counters = CounterStarts::default();
@@ -207,6 +201,18 @@ pub fn run_from(
     let after = last.as_ref().map_or(Millis::ZERO, |answer| answer.now_ms.since(begin));
     let desired = cluster.desired_states();
     Ok(BacktestResult { ended, after, last, account, desired, plans: cluster.plans, digest: cluster.digest })
+}
+
+/// Checks that a window is a whole number of steps, and that it has a grace period.
+fn check_timing(genesis: &Genesis, step: Millis) -> Result<(), SettingsError> {
+    let window = genesis.parameters.window;
+    if step == Millis::ZERO || !window.as_millis().is_multiple_of(step.as_millis()) {
+        return Err(SettingsError::Step { step, window });
+    }
+    if genesis.parameters.grace == Millis::ZERO {
+        return Err(SettingsError::NoGrace);
+    }
+    Ok(())
 }
 
 /// Returns the genesis with the backtest's agent keys and owner, because the real secret keys are not

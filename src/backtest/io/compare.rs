@@ -85,16 +85,7 @@ pub fn measure_baselines<E>(
     on_progress("foresight");
     let (_, max) = bounds;
     let largest_pool = smallest.map_or(max, |(workers, _)| workers);
-    let is_short = scenario.jobs.len() <= MAX_FORESIGHT_JOBS
-        && scenario.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
-    let foresight = if is_short {
-        scenario
-            .measure_clairvoyant_schedule(largest_pool)
-            .ok_or("the search found no schedule without a violation")
-    } else {
-        Err("left out, because the search takes too long above 2 hours or 30,000 jobs")
-    };
-    report("foresight".to_owned(), foresight)?;
+    report("foresight".to_owned(), measure_foresight(scenario, largest_pool))?;
     on_row(ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
@@ -103,6 +94,19 @@ pub fn measure_baselines<E>(
         changes: None,
         why: None,
     })
+}
+
+/// Measures a schedule of at most `largest_pool` workers that knows all jobs in advance. An error is the text
+/// that the table shows in place of the result.
+fn measure_foresight(scenario: &BaselineScenario, largest_pool: u32) -> Result<BaselineResult, &'static str> {
+    let has_too_many_jobs = scenario.jobs.len() > MAX_FORESIGHT_JOBS;
+    let is_too_long = scenario.jobs.last().is_some_and(|job| job.at_ms > MAX_FORESIGHT_MS);
+    if has_too_many_jobs || is_too_long {
+        return Err("left out, because the search takes too long above 2 hours or 30,000 jobs");
+    }
+    scenario
+        .measure_clairvoyant_schedule(largest_pool)
+        .ok_or("the search found no schedule without a violation")
 }
 
 fn jobs_per_worker(settings: QueueLengthSettings) -> Quantity {

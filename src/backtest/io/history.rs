@@ -18,7 +18,7 @@ use quorate_backtest::{
         stored::{StoredStatistics, find_unanswerable, needed_statistics},
     },
 };
-use quorate_client::{ReplicaClient, answers::fetch_raw_page};
+use quorate_client::{NoAnswer, ReplicaClient, answers::fetch_raw_page};
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, format_truncated_names},
@@ -78,23 +78,12 @@ pub async fn replay(
     if let Some(other) = geneses.iter().find(|genesis| genesis.parameters.window != window) {
         return Err(HistoryError::OtherWindow { wanted: other.parameters.window, stored: window });
     }
-    let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
-    let statistics: BTreeSet<Statistic> =
-        geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
-    let mut reader = HistoryReader {
-        replicas: replicas.rev().collect(),
-        statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
-        selection: SeriesSelection::new(selectors),
-        window,
-        stored: None,
-    };
+    let mut reader = HistoryReader::new(replicas, &geneses, window);
     let groups = group_metric_names(reader.selection.selectors());
     if is_open_ended {
-        // A request for no metrics and no time returns only the range of the stored windows.
-        let empty = reader.fetch("", &(UnixMillis::ZERO..UnixMillis::ZERO)).await?;
         // A replica cannot make the replay run for ever by claiming a window in the far future.
         let latest = replays.requested.start.plus(MAX_PERIOD);
-        replays.requested.end = empty.newest_ms.unwrap_or_default().plus(window).min(latest);
+        replays.requested.end = reader.fetch_end_of_history().await?.min(latest);
     }
     let until = WindowIndex::from_time(replays.requested.end, window).start(window);
     let mut next = Some(replays.requested.start);
@@ -112,10 +101,7 @@ pub async fn replay(
         }
     }
     let Some(replayed) = replays.replayed.clone() else {
-        let available = reader.stored.map_or("it has none yet".to_owned(), |(oldest, newest)| {
-            format!("it has windows from {} to {}", format_date(oldest), format_date(newest.plus(window)))
-        });
-        return Err(HistoryError::Empty { available });
+        return Err(HistoryError::Empty { available: reader.describe_stored_period() });
     };
     let windows_in_period = replayed.end.since(replayed.start).as_millis() / window.as_millis();
     let missing = windows_in_period.saturating_sub(replayed_windows);
@@ -198,6 +184,53 @@ fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
 }
 
 impl HistoryReader {
+    /// Creates a reader of the series and statistics that the policies of `geneses` need.
+    fn new(
+        replicas: impl DoubleEndedIterator<Item = ReplicaClient>,
+        geneses: &[&Genesis],
+        window: Millis,
+    ) -> Self {
+        let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
+        let statistics: BTreeSet<Statistic> =
+            geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
+        Self {
+            replicas: replicas.rev().collect(),
+            statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
+            selection: SeriesSelection::new(selectors),
+            window,
+            stored: None,
+        }
+    }
+
+    /// Returns the end of the newest stored window.
+    async fn fetch_end_of_history(&mut self) -> Result<UnixMillis, HistoryError> {
+        // A request for no metrics and no time returns only the range of the stored windows.
+        let empty = self.fetch("", &(UnixMillis::ZERO..UnixMillis::ZERO)).await?;
+        Ok(empty.newest_ms.unwrap_or_default().plus(self.window))
+    }
+
+    fn describe_stored_period(&self) -> String {
+        let Some((oldest, newest)) = self.stored else { return "it has none yet".to_owned() };
+        format!("it has windows from {} to {}", format_date(oldest), format_date(newest.plus(self.window)))
+    }
+
+    /// Returns the key of each series that a policy reads, by its ID in a page. A replica sends all series of a
+    /// metric, so the others are left out.
+    fn selected_keys(
+        &self,
+        series: impl IntoIterator<Item = (String, StoredSeries)>,
+    ) -> BTreeMap<u64, SeriesKey> {
+        let mut keys = BTreeMap::new();
+        for (id, series) in series {
+            let Ok(id) = id.parse() else { continue };
+            let key = to_series_key(series);
+            if self.selection.is_read_by_selector(&key) {
+                keys.insert(id, key);
+            }
+        }
+        keys
+    }
+
     /// Reads the first windows of `period`, with the metrics of all `groups`. Returns them, and the time at
     /// which to continue if the period has more.
     async fn read_complete_windows(
@@ -230,14 +263,7 @@ impl HistoryReader {
     ) -> Result<Option<UnixMillis>, HistoryError> {
         let page = self.fetch(metrics, &period).await?;
         self.stored = page.oldest_ms.zip(page.newest_ms);
-        let mut keys: BTreeMap<u64, SeriesKey> = BTreeMap::new();
-        for (id, series) in page.series {
-            let Ok(id) = id.parse() else { continue };
-            let key = to_series_key(series);
-            if self.selection.is_read_by_selector(&key) {
-                keys.insert(id, key);
-            }
-        }
+        let keys = self.selected_keys(page.series);
         let page_end = page.next.map_or(period.end, |next| next.min(period.end));
         let page_period = period.start..page_end;
         for StoredWindow { start_ms, index, missed, has_unknown, values } in page.windows {
@@ -249,15 +275,10 @@ impl HistoryReader {
             let (stored, pages) = windows.entry(start_ms).or_insert_with(empty);
             *pages += 1;
             for (id, statistic, median, low, high) in values {
-                // The replica sends all series of a metric, including those that no policy reads.
                 let Some(key) = keys.get(&id) else { continue };
-                let parse = |text: String| text.parse::<Quantity>().map_err(|_| HistoryError::MalformedValue);
                 let statistic = Statistic::ALL.into_iter().find(|known| known.as_str() == statistic);
                 let statistic = statistic.ok_or(HistoryError::MalformedValue)?;
-                let median = parse(median)?;
-                // An end of the range is omitted if it equals the median.
-                let end = |end: Option<String>| end.map_or(Ok(median), parse);
-                let value = Interval { low: end(low)?, median, high: end(high)? };
+                let value = parse_interval(&median, low.as_deref(), high.as_deref())?;
                 stored.series.entry(key.clone()).or_default().insert(statistic, value);
             }
         }
@@ -265,7 +286,7 @@ impl HistoryReader {
         Ok(page.next.filter(|next| period.start < *next && *next <= period.end))
     }
 
-    /// Fetches a page from the first replica that can serve it.
+    /// Fetches a page from the first replica that can serve it. A replica that fails is not asked again.
     async fn fetch(
         &mut self,
         metrics: &str,
@@ -280,25 +301,46 @@ impl HistoryReader {
         let mut errors = Vec::new();
         let mut attempts = 0;
         while let Some(replica) = self.replicas.last() {
-            attempts += 1;
-            let body = fetch_raw_page(replica, "/v1/windows", &query).await;
-            match body.map(|body| serde_json::from_slice(&body)) {
-                Ok(Ok(page)) => return Ok(page),
-                Ok(Err(error)) => {
-                    errors.push(format!("{}: the response is malformed: {error}", replica.url()));
-                }
-                // If a page was served before, the error most likely means a busy database, so it is retried.
-                Err(_) if attempts < MAX_ATTEMPTS && self.stored.is_some() => {
-                    tokio::time::sleep(RETRY_BACKOFF).await;
-                    continue;
-                }
-                Err(error) => errors.push(error.to_string()),
-            }
+            let error = match self.fetch_with_retries(replica, &query, &mut attempts).await {
+                Ok(body) => match serde_json::from_slice(&body) {
+                    Ok(page) => return Ok(page),
+                    Err(error) => format!("{}: the response is malformed: {error}", replica.url()),
+                },
+                Err(error) => error.to_string(),
+            };
+            errors.push(error);
             self.replicas.pop();
         }
         errors.dedup();
         Err(HistoryError::Unavailable(errors))
     }
+
+    /// Requests a page from one replica, and returns the body. Once a page has been served, an error most likely
+    /// means a busy database, so the request is retried. `attempts` counts this page's requests to all replicas.
+    async fn fetch_with_retries(
+        &self,
+        replica: &ReplicaClient,
+        query: &[(&str, Option<String>)],
+        attempts: &mut u32,
+    ) -> Result<Vec<u8>, NoAnswer> {
+        let has_read_a_page = self.stored.is_some();
+        loop {
+            *attempts += 1;
+            let response = fetch_raw_page(replica, "/v1/windows", query).await;
+            let should_retry = response.is_err() && has_read_a_page && *attempts < MAX_ATTEMPTS;
+            if !should_retry {
+                return response;
+            }
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        }
+    }
+}
+
+/// Parses a stored value. A replica omits an end of the range that equals the median.
+fn parse_interval(median: &str, low: Option<&str>, high: Option<&str>) -> Result<Interval, HistoryError> {
+    let parse = |text: &str| text.parse::<Quantity>().map_err(|_| HistoryError::MalformedValue);
+    let median = parse(median)?;
+    Ok(Interval { low: low.map_or(Ok(median), parse)?, median, high: high.map_or(Ok(median), parse)? })
 }
 
 fn to_series_key(series: StoredSeries) -> SeriesKey {

@@ -81,24 +81,23 @@ impl LineageRecording {
                 )));
             }
             is_first_content &= text.trim_ascii().is_empty();
-            let stream = serde_json::Deserializer::from_slice(&text).into_iter::<&RawValue>();
-            let documents = if is_pretty_printed { stream.collect::<Result<Vec<_>, _>>().ok() } else { None };
-            match documents {
-                Some(documents) => {
-                    for document in documents {
-                        self.add_events_from_document(document.get().as_bytes(), &path.display());
-                    }
+            if is_pretty_printed && let Some(documents) = split_documents(&text) {
+                for document in documents {
+                    self.add_events_from_document(document.get().as_bytes(), &path.display());
                 }
-                // Parse line by line. This also handles a truncated first line that looked like the start of
-                // a document.
-                None => {
-                    for (line, text) in (line..).zip(text.split(|byte| *byte == b'\n')) {
-                        self.add_events_from_document(text, &format_args!("{}:{line}", path.display()));
-                    }
-                }
+            } else {
+                // The text is one line, or a whole file whose truncated first line only looked pretty-printed.
+                self.add_events_from_lines(&text, path, line);
             }
         }
         Ok(())
+    }
+
+    /// Adds the events of each line of `text`, which starts at `first_line` of the file at `path`.
+    fn add_events_from_lines(&mut self, text: &[u8], path: &Path, first_line: u64) {
+        for (line, document) in (first_line..).zip(text.split(|byte| *byte == b'\n')) {
+            self.add_events_from_document(document, &format_args!("{}:{line}", path.display()));
+        }
     }
 
     /// Adds the events of one JSON document, and counts the invalid ones as skipped at `location`.
@@ -123,6 +122,11 @@ impl LineageRecording {
             }
         }
     }
+}
+
+/// Splits `text` into JSON documents. Returns `None` if any part of it is not valid JSON.
+fn split_documents(text: &[u8]) -> Option<Vec<&RawValue>> {
+    serde_json::Deserializer::from_slice(text).into_iter().collect::<Result<_, _>>().ok()
 }
 
 /// Opens a file as UTF-8 text without a byte-order mark. A UTF-16 file is converted in memory.

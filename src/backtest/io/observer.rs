@@ -14,7 +14,7 @@ use quorate_backtest::{
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
-    policy::{ActionKind, Policy, Statistic},
+    policy::{ActionKind, Indicator, Policy, Statistic},
 };
 use quorate_explain::text::{describe_symptom, describe_veto};
 use quorate_plan::{HoldReason, PolicyDecision, PolicyReport};
@@ -183,35 +183,34 @@ impl RunObserver {
         for (policy, _) in genesis.declarations().filter(|(policy, _)| sizes_a_pool(policy)) {
             let additional = policy.condition.additional_indicators();
             for indicator in std::iter::once(&policy.indicator).chain(additional) {
-                let policy = &policy.name;
-                let name = &indicator.selector.name;
-                let text = name.escape_debug();
-                let is_gauge = self.gauges.contains(name);
-                // The statistic `Last` needs a gauge, and a model's other inputs need counters.
-                let needs_gauge = indicator.statistic == Statistic::Last;
-                match self.longest_pause(name) {
-                    None => warnings.push(format!(
-                        "policy {policy} reads {text}, which the plant never sent{}",
-                        suggestion_suffix(name, self.times.keys().map(String::as_str))
-                    )),
-                    Some(_) if is_gauge != needs_gauge => {
-                        let needed = if needs_gauge { "a gauge" } else { "a counter" };
-                        warnings.push(format!(
-                            "policy {policy} cannot read {text}, because it needs {needed} there"
-                        ));
-                    }
-                    Some(pause) if needs_gauge && pause > MAX_SILENCE => {
-                        warnings.push(format!(
-                            "policy {policy} could not resize its pool while {text} had no samples for {}; export \
-                             this gauge even when it is 0",
-                            format_duration(pause)
-                        ));
-                    }
-                    Some(_) => {}
-                }
+                warnings.extend(self.warning_for(&policy.name, indicator));
             }
         }
         warnings
+    }
+
+    /// Returns why `policy` could not read one of its series during the run, if there was such a problem.
+    fn warning_for(&self, policy: &str, indicator: &Indicator) -> Option<String> {
+        let name = &indicator.selector.name;
+        let text = name.escape_debug();
+        let Some(pause) = self.longest_pause(name) else {
+            let suggestion = suggestion_suffix(name, self.times.keys().map(String::as_str));
+            return Some(format!("policy {policy} reads {text}, which the plant never sent{suggestion}"));
+        };
+        // The statistic `Last` needs a gauge, and a model's other inputs need counters.
+        let needs_gauge = indicator.statistic == Statistic::Last;
+        if self.gauges.contains(name) != needs_gauge {
+            let needed = if needs_gauge { "a gauge" } else { "a counter" };
+            return Some(format!("policy {policy} cannot read {text}, because it needs {needed} there"));
+        }
+        if needs_gauge && pause > MAX_SILENCE {
+            return Some(format!(
+                "policy {policy} could not resize its pool while {text} had no samples for {}; export this \
+                 gauge even when it is 0",
+                format_duration(pause)
+            ));
+        }
+        None
     }
 }
 

@@ -100,6 +100,108 @@ struct QueryResults {
     ends: Vec<RangeSeries>,
 }
 
+/// The responses from which the watcher's gauges are computed for one page.
+struct GaugePage<'a> {
+    responses: Vec<GaugeResponse<'a>>,
+    /// The response to [`scrape_count_query`], which shows when the server was running.
+    scrapes: Response<GaugeResults>,
+}
+
+/// A gauge with the server's response for the times at which it is evaluated in one page.
+struct GaugeResponse<'a> {
+    gauge: &'a mut Gauge,
+    times: Vec<UnixMillis>,
+    response: Response<GaugeResults>,
+}
+
+impl GaugeResponse<'_> {
+    /// Adds the values that a watcher would have posted to `page`. `scrapes` is the response to
+    /// [`scrape_count_query`] for the same times.
+    fn add_to(self, page: &mut SamplePage<'_>, scrapes: &Response<GaugeResults>, replays: &mut Replays) {
+        let Gauge { source, query, recent, .. } = self.gauge;
+        let scrape_count = scrape_count_query();
+        for at in self.times {
+            let has_scrapes = scrape_count.read(scrapes, at, recent).is_ok_and(|count| !count.is_empty());
+            if !has_scrapes {
+                // The server was not running, so the watcher's request would have failed.
+                recent.record_failure(at);
+            }
+            match query.read(&self.response, at, recent) {
+                Ok(values) => page.add_gauge(source, &query.name, at, values, &mut replays.coverage),
+                Err(error) => replays.warn(format!(
+                    "the query {} has no value at some times: {}",
+                    query.name,
+                    escape_line(&error.to_string())
+                )),
+            }
+        }
+    }
+}
+
+/// Returns a query that has a value whenever the server scraped any target.
+fn scrape_count_query() -> GaugeQuery {
+    GaugeQuery { name: String::new(), expression: "count(up)".to_owned(), missing: None }
+}
+
+/// The length of the next page, and its upper limit, in steps.
+struct PageLength {
+    steps: u64,
+    max_steps: u64,
+}
+
+impl PageLength {
+    /// Halves the length, and never lets it grow beyond that again.
+    const fn halve_permanently(&mut self) {
+        self.steps /= 2;
+        self.max_steps = self.steps;
+    }
+
+    /// Doubles or halves the length if the last page's number of `samples` was far from [`SAMPLES_PER_PAGE`].
+    fn adapt_to(&mut self, samples: usize) {
+        if samples < SAMPLES_PER_PAGE / 2 {
+            self.steps = self.max_steps.min(2 * self.steps);
+        } else if samples > 2 * SAMPLES_PER_PAGE {
+            self.steps = self.steps.div_ceil(2);
+        }
+    }
+}
+
+/// Feeds the steps of a page to the replays. They start with the first sample, so that the time before it is
+/// not read as silence.
+fn replay_page(page: SamplePage<'_>, step: Millis, replays: &mut Replays) -> Result<(), PrometheusError> {
+    for recorded in page.into_steps() {
+        let has_started = replays.replayed.is_some();
+        if has_started || !recorded.batch.is_empty() {
+            replays.feed(&recorded, step).map_err(config_error)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns advice for a query that matched nothing. `names` are the names of all metrics on the server.
+fn suggest_mapping(query: &MetricQuery, names: &[String], replays: &Replays) -> String {
+    let metric = &query.metric;
+    let asked = &query.selectors[0];
+    let indicators = replays.file.indicators().filter(|indicator| indicator.selector.name == *metric);
+    let statistics: Vec<_> = indicators.map(|indicator| indicator.statistic).collect();
+    match find_exported_name(metric, &statistics, names) {
+        // The right name was already requested, so the labels or the period must be wrong.
+        Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
+            "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
+             --since, --until, --map and --map-label",
+            metric = escape_line(name)
+        ),
+        Some(name) => format!("nothing matches {asked}; try --map '{metric}={}'", escape_line(name)),
+        None => format!("nothing matches {asked}; name the series with --map '{metric}=SELECTOR'"),
+    }
+}
+
+/// Adds the name of the failed query to a request error. Returns any other error unchanged.
+fn name_failed_query(error: PrometheusError, name: &str) -> PrometheusError {
+    let PrometheusError::Request(failure, why) = error else { return error };
+    PrometheusError::Request(failure, format!("the query {name}: {why}"))
+}
+
 impl PrometheusReader {
     #[must_use]
     pub fn new(client: PrometheusClient, watcher: Option<WatcherQueries>) -> Self {
@@ -121,25 +223,22 @@ impl PrometheusReader {
         // A step must lie within one window of each replay.
         let windows = geneses.iter().map(|genesis| genesis.parameters.window.as_millis());
         let step = Millis::new(windows.fold(0, greatest_common_divisor));
-        // The period is fetched in pages. `next` and `end` count steps since 1970, and `steps` is the length
-        // of the next page.
+        // The period is fetched in pages. `next` and `end` count steps since 1970.
         let mut next = WindowIndex::from_time(replays.requested.start, step).index();
         let end = WindowIndex::from_time(replays.requested.end, step).index();
-        let mut steps = FIRST_PAGE_STEPS;
-        let mut max_steps = MAX_PAGE_STEPS;
+        let mut length = PageLength { steps: FIRST_PAGE_STEPS, max_steps: MAX_PAGE_STEPS };
         let mut skipped = 0;
         let mut has_samples = false;
         while next < end {
-            steps = steps.min(end - next);
+            length.steps = length.steps.min(end - next);
+            let steps = length.steps;
             let from = WindowIndex::new(next).start(step);
             let to = WindowIndex::new(next + steps).start(step);
             let mut page =
                 SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
             match self.fill_page(&mut page, &queries, &mut gauges, from..to, step, replays).await {
-                // Retry with half the period, and never grow beyond that again.
                 Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
-                    steps /= 2;
-                    max_steps = steps;
+                    length.halve_permanently();
                     continue;
                 }
                 Err(PrometheusError::Request(failure @ RequestFailure::TooLarge, why)) => {
@@ -151,18 +250,8 @@ impl PrometheusReader {
             has_samples |= page.has_samples;
             next += steps;
             skipped += page.skipped;
-            // Size the next page so that it has about `SAMPLES_PER_PAGE` samples.
-            steps = match page.fetched {
-                fetched if fetched < SAMPLES_PER_PAGE / 2 => max_steps.min(2 * steps),
-                fetched if fetched > 2 * SAMPLES_PER_PAGE => steps.div_ceil(2),
-                _ => steps,
-            };
-            for recorded in page.into_steps() {
-                // The replay starts with the first sample, so that the time before it is not read as silence.
-                if replays.replayed.is_some() || !recorded.batch.is_empty() {
-                    replays.feed(&recorded, step).map_err(config_error)?;
-                }
-            }
+            length.adapt_to(page.fetched);
+            replay_page(page, step, replays)?;
             replays.show_progress(to);
         }
         if skipped > 0 {
@@ -207,55 +296,44 @@ impl PrometheusReader {
     ) -> Result<(), PrometheusError> {
         // A page is repeated with a shorter period if any request is too large, so all are sent before any is used.
         let results = self.query_all(queries, period.clone(), step, replays).await?;
-        let mut responses = Vec::new();
-        let any_scrape =
-            GaugeQuery { name: String::new(), expression: "count(up)".to_owned(), missing: None };
-        let mut scrapes: Option<Response<GaugeResults>> = None;
-        for gauge in gauges {
-            let times = gauge.times_in(&period);
-            if let Some((first, last)) = times.first().zip(times.last()) {
-                let parameters = |query: &GaugeQuery| query.parameters(&(*first..=*last), gauge.interval);
-                let response: Response<GaugeResults> =
-                    match self.get(GaugeQuery::PATH, &parameters(&gauge.query), replays).await {
-                        Err(PrometheusError::Request(failure, why)) => {
-                            return Err(PrometheusError::Request(
-                                failure,
-                                format!("the query {}: {why}", gauge.query.name),
-                            ));
-                        }
-                        other => other?,
-                    };
-                // All gauges have the same times, so one request for the server's scrapes serves them all.
-                if scrapes.is_none() {
-                    scrapes = Some(self.get(GaugeQuery::PATH, &parameters(&any_scrape), replays).await?);
-                }
-                responses.push((gauge, times, response));
-            }
-        }
+        let gauge_page = self.query_gauges(gauges, &period, replays).await?;
+
         for (query, results) in queries.iter().zip(results) {
             page.add(query, &results.samples, &mut replays.coverage);
             page.add_ends(query, &results.ends, replays.file.parameters.grace);
         }
-        for (Gauge { source, query, recent, .. }, times, response) in responses {
-            for at in times {
-                // A server without any scrape was not running, so the watcher's request would have failed.
-                let has_scrapes = scrapes.as_ref().is_some_and(|scrapes| {
-                    any_scrape.read(scrapes, at, recent).is_ok_and(|count| !count.is_empty())
-                });
-                if !has_scrapes {
-                    recent.record_failure(at);
-                }
-                match query.read(&response, at, recent) {
-                    Ok(values) => page.add_gauge(source, &query.name, at, values, &mut replays.coverage),
-                    Err(error) => replays.warn(format!(
-                        "the query {} has no value at some times: {}",
-                        query.name,
-                        escape_line(&error.to_string())
-                    )),
-                }
+        if let Some(GaugePage { responses, scrapes }) = gauge_page {
+            for response in responses {
+                response.add_to(page, &scrapes, replays);
             }
         }
         Ok(())
+    }
+
+    /// Requests each gauge's values at the times in `period` at which a watcher would have evaluated it.
+    /// Returns `None` if there are no such times.
+    async fn query_gauges<'a>(
+        &mut self,
+        gauges: &'a mut [Gauge],
+        period: &Range<UnixMillis>,
+        replays: &Replays,
+    ) -> Result<Option<GaugePage<'a>>, PrometheusError> {
+        let mut responses = Vec::new();
+        let mut scrapes = None;
+        for gauge in gauges {
+            let times = gauge.times_in(period);
+            let Some((first, last)) = times.first().zip(times.last()) else { continue };
+            let parameters = |query: &GaugeQuery| query.parameters(&(*first..=*last), gauge.interval);
+            let response = self.get(GaugeQuery::PATH, &parameters(&gauge.query), replays).await;
+            let response = response.map_err(|error| name_failed_query(error, &gauge.query.name))?;
+            // All gauges have the same times, so one request for the server's scrapes serves them all.
+            if scrapes.is_none() {
+                scrapes =
+                    Some(self.get(GaugeQuery::PATH, &parameters(&scrape_count_query()), replays).await?);
+            }
+            responses.push(GaugeResponse { gauge, times, response });
+        }
+        Ok(scrapes.map(|scrapes| GaugePage { responses, scrapes }))
     }
 
     /// Returns each query's samples in `period`, and possibly some from outside.
@@ -360,23 +438,7 @@ impl PrometheusReader {
         // The names only improve the hints, so a failure to list them is not an error.
         let response = self.get::<Option<Vec<String>>>("/api/v1/label/__name__/values", "", replays).await;
         let names = response.ok().and_then(|response| response.data).unwrap_or_default();
-        let suggest = |query: &MetricQuery| {
-            let metric = &query.metric;
-            let asked = &query.selectors[0];
-            let indicators = replays.file.indicators().filter(|indicator| indicator.selector.name == *metric);
-            let statistics: Vec<_> = indicators.map(|indicator| indicator.statistic).collect();
-            match find_exported_name(metric, &statistics, &names) {
-                // The right name was already requested, so the labels or the period must be wrong.
-                Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
-                    "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
-                     --since, --until, --map and --map-label",
-                    metric = escape_line(name)
-                ),
-                Some(name) => format!("nothing matches {asked}; try --map '{metric}={}'", escape_line(name)),
-                None => format!("nothing matches {asked}; name the series with --map '{metric}=SELECTOR'"),
-            }
-        };
-        missing.into_iter().map(suggest).collect()
+        missing.into_iter().map(|query| suggest_mapping(query, &names, replays)).collect()
     }
 }
 

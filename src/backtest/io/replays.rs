@@ -85,14 +85,6 @@ impl Replays {
     /// Returns warnings about series that were not recorded, or only in part.
     pub fn coverage_warnings(&self) -> Vec<String> {
         let all = self.coverage.by_selector(&self.file);
-        let of_baseline = self.baseline.iter().flat_map(|baseline| self.coverage.by_selector(baseline));
-        let mut never_recorded = BTreeSet::new();
-        for coverage in all.iter().cloned().chain(of_baseline) {
-            if coverage.series == 0 {
-                never_recorded.insert(coverage.text);
-            }
-        }
-
         let replayed = self.period();
         let longest_hold = self.file.parameters.longest_hold;
         // Series export at different times, so up to a tenth of the period may be missing at either end.
@@ -116,12 +108,19 @@ impl Replays {
         let gap_problem =
             format!("policies read no value where samples are further apart than `longest_hold` ({hold})");
         let names_by_problem = [
-            ("not recorded", format_truncated_names(never_recorded)),
+            ("not recorded", format_truncated_names(self.never_recorded())),
             ("recorded for only a part of the period", format_truncated_names(partly_recorded)),
             (&gap_problem, format_truncated_names(with_gaps)),
         ];
         let found = names_by_problem.iter().filter(|(_, names)| !names.is_empty());
         found.map(|(problem, names)| format!("{problem}: {names}")).collect()
+    }
+
+    /// Returns the text of each selector, of the file or of its baseline, that matched no recorded series.
+    fn never_recorded(&self) -> BTreeSet<String> {
+        let geneses = std::iter::once(&self.file).chain(&self.baseline);
+        let selectors = geneses.flat_map(|genesis| self.coverage.by_selector(genesis));
+        selectors.filter(|coverage| coverage.series == 0).map(|coverage| coverage.text).collect()
     }
 
     /// Warns about policies that act in the replay, but would stay in shadow mode for lack of an independent

@@ -53,6 +53,13 @@ pub fn parse_csv_samples(
         counted.empty += usize::from(sample.is_none());
         each(&timestamp_text, sample);
     }
+    check_row_counts(counted, &table, newest_line)?;
+    Ok(counted)
+}
+
+/// Rejects a table that has no samples, or whose rows are mostly out of order. `newest_line` is the line of the
+/// latest timestamp.
+fn check_row_counts(counted: RowCounts, table: &CsvTable<'_>, newest_line: u64) -> Result<(), TableError> {
     let line_error = |line, why| Err(TableError { line, column: None, why });
     let RowCounts { rows, empty, older } = counted;
     if rows == empty {
@@ -67,7 +74,7 @@ pub fn parse_csv_samples(
         );
         return line_error(newest_line, why);
     }
-    Ok(counted)
+    Ok(())
 }
 
 /// Returns the index of the column to analyze: the one named [`VALUE_COLUMN`], or else the only one with values.

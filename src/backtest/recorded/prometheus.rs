@@ -195,34 +195,48 @@ impl<'a> SamplePage<'a> {
     pub fn add_ends(&mut self, query: &MetricQuery, results: &[RangeSeries], grace: Millis) {
         for series in results {
             let Some(key) = self.series_key(query, series) else { continue };
-            let context = PointContext::new(series.sender(), PointRole::Alone);
-            let mut ended_at = None;
-            for RawSample { at: end, .. } in &series.values {
-                let target = series.target(query);
-                let kind = match query.metric_type {
-                    MetricType::Gauge => MetricKind::Gauge,
-                    MetricType::Counter => MetricKind::RisingSum,
-                    MetricType::Histogram => MetricKind::Histogram,
-                    MetricType::Scrape => {
-                        // The scrape target is gone. If its markers would reach a replica only after the window
-                        // has closed, the later queries must leave them out.
-                        let arrival = self.marker_arrival(&target, *end);
-                        if arrival.is_some_and(|arrival| arrival >= end.plus(grace)) {
-                            self.markers_in_flight.insert((target, *end));
-                        }
-                        continue;
-                    }
-                };
-                if self.markers_in_flight.contains(&(target, *end)) {
-                    continue;
-                }
-                // A series that had ended one step earlier gets no second marker, which would also end the
-                // samples from the other Prometheus server of a high-availability pair.
-                let is_repeated = ended_at == Some(end.minus(self.step));
-                ended_at = Some(*end);
-                if !is_repeated {
-                    self.push(&key, context, kind, end.minus(Millis::new(1)), SampleValue::Ended);
-                }
+            match query.metric_type {
+                MetricType::Gauge => self.push_end_markers(query, series, &key, MetricKind::Gauge),
+                MetricType::Counter => self.push_end_markers(query, series, &key, MetricKind::RisingSum),
+                MetricType::Histogram => self.push_end_markers(query, series, &key, MetricKind::Histogram),
+                MetricType::Scrape => self.record_late_markers(query, series, grace),
+            }
+        }
+    }
+
+    /// Records each end of a scrape target whose markers would reach a replica only after the window has
+    /// closed, so that the target's other series leave those markers out.
+    fn record_late_markers(&mut self, query: &MetricQuery, series: &RangeSeries, grace: Millis) {
+        for RawSample { at: end, .. } in &series.values {
+            let target = series.target(query);
+            let arrival = self.marker_arrival(&target, *end);
+            if arrival.is_some_and(|arrival| arrival >= end.plus(grace)) {
+                self.markers_in_flight.insert((target, *end));
+            }
+        }
+    }
+
+    /// Adds an end marker just before each step boundary at which `series` had newly ended, unless the marker
+    /// would have arrived too late.
+    fn push_end_markers(
+        &mut self,
+        query: &MetricQuery,
+        series: &RangeSeries,
+        key: &SeriesKey,
+        kind: MetricKind,
+    ) {
+        let context = PointContext::new(series.sender(), PointRole::Alone);
+        let mut ended_at = None;
+        for RawSample { at: end, .. } in &series.values {
+            if self.markers_in_flight.contains(&(series.target(query), *end)) {
+                continue;
+            }
+            // A series that had ended one step earlier gets no second marker, which would also end the
+            // samples from the other Prometheus server of a high-availability pair.
+            let is_repeated = ended_at == Some(end.minus(self.step));
+            ended_at = Some(*end);
+            if !is_repeated {
+                self.push(key, context, kind, end.minus(Millis::new(1)), SampleValue::Ended);
             }
         }
     }

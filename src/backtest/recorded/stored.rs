@@ -169,29 +169,14 @@ pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
 pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) -> Vec<(&'a Policy, String)> {
     let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
     let explain = |indicator: &Indicator| {
-        // A mean or a quantile over several series cannot be computed from that of each series.
-        let is_quantile = indicator.statistic.quantile().is_some();
-        let is_mean = indicator.statistic == Statistic::Mean;
-        if indicator.combine != SeriesAggregation::Sum || !(is_mean || is_quantile) {
+        if !pools_mean_or_quantile(indicator) {
             return None;
         }
-        let lacks = if is_mean { "the sample counts of gauges" } else { "histogram buckets" };
-        let mut affected = lookup.matching_values(&indicator.selector).filter(|statistics| {
-            // Only histograms have an increase. Their means can be weighted by it, unlike those of gauges.
-            let is_histogram = statistics.contains_key(&Statistic::Increase);
-            let cannot_be_combined = if is_mean { !is_histogram } else { is_histogram };
-            statistics.contains_key(&indicator.statistic) && cannot_be_combined
-        });
+        let series = lookup.matching_values(&indicator.selector);
+        let mut affected = series.filter(|statistics| cannot_be_combined(indicator.statistic, statistics));
         // The stored statistic of a single series is already the answer.
         let has_several_series = affected.nth(1).is_some();
-        if !has_several_series {
-            return None;
-        }
-        let statistic = indicator.statistic.as_str();
-        let selector = describe_selector(&indicator.selector);
-        Some(format!(
-            "the {statistic} over the several series of {selector} needs {lacks}, which are not stored"
-        ))
+        has_several_series.then(|| describe_missing_data(indicator))
     };
     let mut unanswerable = Vec::new();
     for policy in &genesis.policies {
@@ -202,6 +187,31 @@ pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) ->
         }
     }
     unanswerable
+}
+
+/// Returns whether the indicator takes a mean or a quantile over the samples of all its series together. That
+/// cannot always be computed from the same statistic of each series.
+fn pools_mean_or_quantile(indicator: &Indicator) -> bool {
+    let is_mean_or_quantile =
+        indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some();
+    indicator.combine == SeriesAggregation::Sum && is_mean_or_quantile
+}
+
+/// Returns whether a series has the `wanted` mean or quantile among its `stored` statistics, but lacks the data
+/// to combine it with that of other series.
+fn cannot_be_combined(wanted: Statistic, stored: &BTreeMap<Statistic, Interval>) -> bool {
+    // Only histograms have an increase. Their means can be weighted by it, unlike those of gauges.
+    let is_histogram = stored.contains_key(&Statistic::Increase);
+    let lacks_data = if wanted == Statistic::Mean { !is_histogram } else { is_histogram };
+    stored.contains_key(&wanted) && lacks_data
+}
+
+fn describe_missing_data(indicator: &Indicator) -> String {
+    let is_mean = indicator.statistic == Statistic::Mean;
+    let lacks = if is_mean { "the sample counts of gauges" } else { "histogram buckets" };
+    let statistic = indicator.statistic.as_str();
+    let selector = describe_selector(&indicator.selector);
+    format!("the {statistic} over the several series of {selector} needs {lacks}, which are not stored")
 }
 
 /// Returns a summary that has exactly these statistics. Those that are absent get arbitrary values, which no

@@ -95,41 +95,49 @@ type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
 /// Returns [`MappingError`] if the mapping is invalid, or names something that no policy reads.
 pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<MetricQuery>, MappingError> {
     let mut usage: BTreeMap<&str, SourcesOfMetric<'_>> = BTreeMap::new();
-    let mut reads = Vec::new();
+    let mut selectors = Vec::new();
     for (genesis_index, genesis) in geneses.iter().enumerate() {
         for (selector, statistic) in list_reads(genesis) {
-            reads.push((selector, genesis_index, statistic));
+            let known = usage.entry(&selector.name).or_default().entry(selector.source.as_ref()).or_default();
+            known.selectors.push(selector);
+            known.statistics.insert((genesis_index, statistic));
+            selectors.push(selector);
         }
     }
-    for &(selector, genesis_index, statistic) in &reads {
-        let known = usage.entry(&selector.name).or_default().entry(selector.source.as_ref()).or_default();
-        known.selectors.push(selector);
-        known.statistics.insert((genesis_index, statistic));
-    }
     // A mapping for an attribute that no policy uses is most likely a typing error.
-    let is_selected = |name: &str| reads.iter().any(|(selector, ..)| selector.attributes.contains_key(name));
+    let is_selected = |name: &str| selectors.iter().any(|selector| selector.attributes.contains_key(name));
     if let Some((attribute, _)) = mapping.labels.iter().find(|(attribute, _)| !is_selected(attribute)) {
         return Err(MappingError::UnknownAttribute(attribute.clone()));
     }
     let mut queries = build_metric_queries(usage, mapping)?;
 
-    // These labels tell the servers of a high-availability pair apart. The first genesis can add to them.
+    let ha_labels = list_ha_labels(geneses);
+    for query in &mut queries {
+        query.ha_labels.clone_from(&ha_labels);
+    }
+    if !geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
+        return Ok(queries);
+    }
+    Ok(build_scrape_queries(&queries).into_iter().chain(queries).collect())
+}
+
+/// Returns the labels that distinguish the servers of a high-availability pair: the standard ones, and those
+/// that the first genesis adds.
+fn list_ha_labels(geneses: &[&Genesis]) -> Vec<String> {
     let mut ha_labels = Vec::from(STANDARD_HA_LABELS.map(str::to_owned));
     if let Some(first) = geneses.first() {
         ha_labels.extend(first.governance.ha_labels.iter().cloned());
     }
-    for query in &mut queries {
-        query.ha_labels.clone_from(&ha_labels);
-    }
+    ha_labels
+}
 
-    // The map keeps one query of `up` for each source and selector.
+/// Returns one query of `up` for each distinct source and selector of scrape targets in `queries`.
+fn build_scrape_queries(queries: &[MetricQuery]) -> Vec<MetricQuery> {
     let mut scrape_queries = BTreeMap::new();
-    if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
-        for query in &queries {
-            scrape_queries.insert((query.source.clone(), query.scrapes.clone()), query.for_scrapes());
-        }
+    for query in queries {
+        scrape_queries.insert((query.source.clone(), query.scrapes.clone()), query.for_scrapes());
     }
-    Ok(scrape_queries.into_values().chain(queries).collect())
+    scrape_queries.into_values().collect()
 }
 
 /// Builds the queries for each metric in `usage`. A source for which `mapping` names a Prometheus selector gets a
