@@ -193,16 +193,7 @@ pub(crate) fn accesses_by_dataset<'a>(
     record_naming_problems(&spellings, runs.uses_rules_3(), flaws);
 
     for accesses in all.values_mut() {
-        // A task and its Spark job name the same output. The job's information is more precise, so the task's
-        // access is dropped.
-        let writers = accesses.iter().filter(|access| access.write_kind().is_some());
-        let ancestors_of_writers: BTreeSet<NameHash> =
-            writers.flat_map(|access| order.ancestors(access.run)).collect();
-        accesses.retain(|access| {
-            let is_superseded = access.write_kind() == Some(WriteKind::Unknown)
-                && ancestors_of_writers.contains(&access.run.name.key);
-            !is_superseded
-        });
+        remove_superseded_writes(accesses, order);
         accesses.sort_by_key(|access| access.from);
         if runs.uses_rules_3() {
             // Spark reports some statements as two runs, which would appear to race with each other.
@@ -213,6 +204,19 @@ pub(crate) fn accesses_by_dataset<'a>(
         accesses.sort_by_key(DatasetAccess::earliest_start);
     }
     all
+}
+
+/// Removes each write of an unknown kind whose run has a descendant that also writes the data set. A task and
+/// its Spark job name the same output, and the job's information is more precise.
+fn remove_superseded_writes(accesses: &mut Vec<DatasetAccess<'_>>, order: &RunOrder<'_>) {
+    let writers = accesses.iter().filter(|access| access.write_kind().is_some());
+    let ancestors_of_writers: BTreeSet<NameHash> =
+        writers.flat_map(|access| order.ancestors(access.run)).collect();
+    accesses.retain(|access| {
+        let is_superseded = access.write_kind() == Some(WriteKind::Unknown)
+            && ancestors_of_writers.contains(&access.run.name.key);
+        !is_superseded
+    });
 }
 
 /// Maps each alternative name from an OpenLineage `symlinks` facet to its data set. It is used under rules 2.
@@ -232,8 +236,8 @@ fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
 }
 
 /// Records the data sets that have several spellings, or whose name resembles that of another one.
-fn record_naming_problems<'a>(
-    spellings: &BTreeMap<&'a Dataset, BTreeSet<NameHash>>,
+fn record_naming_problems(
+    spellings: &BTreeMap<&Dataset, BTreeSet<NameHash>>,
     uses_rules_3: bool,
     flaws: &mut Flaws,
 ) {
@@ -248,12 +252,9 @@ fn record_naming_problems<'a>(
         if spellings.len() > 1 {
             flaws.record(Flaw::TwoSpellings, dataset);
         }
-        // Try the full name, then the name without its database, then without its schema.
-        let without_qualifier = |name: &&'a str| name.split_once('.').map(|(_, rest)| rest);
-        let mut shorter = std::iter::successors(Some(dataset.name.as_str()), without_qualifier).take(3);
         let find_other =
             |name: &str| by_loose_key.get(&loose_key(dataset, name)).filter(|other| *other != dataset);
-        let mut similar = shorter.find_map(find_other);
+        let mut similar = less_qualified_names(&dataset.name).find_map(find_other);
         // From rules 3 on, a path also resembles each directory that contains it.
         if similar.is_none() && uses_rules_3 {
             similar = names::parent_directories(dataset).find_map(find_other);
@@ -262,6 +263,11 @@ fn record_naming_problems<'a>(
             flaws.record(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
         }
     }
+}
+
+/// Returns a table's full name, then the name without its database, then without its schema too.
+fn less_qualified_names(name: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(name), |name| name.split_once('.').map(|(_, rest)| rest)).take(3)
 }
 
 /// Links each write to the nearest access by an upstream task with which it forms one change. That is a read

@@ -55,26 +55,32 @@ pub(crate) fn find_deadlocks_in_pools(snapshot: &LineageEvent, sensors: &[&Linea
     let EventContent::Pools(pools) = &snapshot.content else { return Vec::new() };
     let nodes = build_wait_graph(snapshot, pools, sensors);
     let stuck = find_stuck_tasks(&nodes);
+    let is_any_waiting_for_slot = stuck.iter().any(|task| nodes[*task].sensor.is_none());
     let mut hazards = Vec::new();
     for pool in pools {
-        let mut stuck_in_pool: Vec<usize> =
-            stuck.iter().copied().filter(|task| nodes[*task].pool.name == pool.name).collect();
-        // Order the tasks by how well they explain the deadlock: first those that wait for a slot, and among
-        // them those that a sensor waits for. The others are only blocked behind them.
-        stuck_in_pool.sort_by_cached_key(|task| {
-            let is_sensor = nodes[*task].sensor.is_some();
-            let is_awaited = stuck.iter().any(|waiter| nodes[*waiter].waits_for.contains(task));
-            (is_sensor, !is_awaited)
-        });
-        let Some(first) = stuck_in_pool.first() else { continue };
-        // If only sensors are stuck in this pool while a task waits for a slot elsewhere, that other pool is
-        // reported. Without such a task, the sensors wait for each other.
-        if nodes[*first].sensor.is_some() && stuck.iter().any(|task| nodes[*task].sensor.is_none()) {
-            continue;
+        let Some(first) = pick_task_to_explain(pool, &nodes, &stuck) else { continue };
+        let has_only_stuck_sensors = nodes[first].sensor.is_some();
+        if has_only_stuck_sensors && is_any_waiting_for_slot {
+            continue; // The pool in which a task waits for a slot is reported instead.
         }
-        hazards.push(build_hazard(snapshot, &nodes, &stuck, *first));
+        hazards.push(build_hazard(snapshot, &nodes, &stuck, first));
     }
     hazards
+}
+
+/// Returns the stuck task in `pool` that best explains the deadlock. It prefers a task that waits for a slot to
+/// a sensor, and then one that another stuck task waits for. The others are only blocked behind those.
+fn pick_task_to_explain(
+    pool: &PoolSnapshot,
+    nodes: &[WaitNode<'_>],
+    stuck: &BTreeSet<usize>,
+) -> Option<usize> {
+    let stuck_in_pool = stuck.iter().copied().filter(|task| nodes[*task].pool.name == pool.name);
+    stuck_in_pool.min_by_key(|task| {
+        let is_sensor = nodes[*task].sensor.is_some();
+        let is_awaited = stuck.iter().any(|waiter| nodes[*waiter].waits_for.contains(task));
+        (is_sensor, !is_awaited)
+    })
 }
 
 /// Builds the wait-for graph. Its nodes are the running sensors and the tasks that wait for a slot. Other
@@ -84,14 +90,7 @@ fn build_wait_graph<'a>(
     pools: &'a [PoolSnapshot],
     sensors: &[&'a LineageRun],
 ) -> Vec<WaitNode<'a>> {
-    let is_running = |run: &&LineageRun| {
-        run.start_time().is_some_and(|start| start <= snapshot.timestamp())
-            && run.end_time_and_outcome().is_none_or(|(end, _)| end > snapshot.timestamp())
-    };
-    let running_sensors =
-        sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == snapshot.run.namespace);
-    let running_sensors: BTreeMap<&str, &LineageRun> =
-        running_sensors.map(|run| (run.name.job.as_str(), run)).collect();
+    let running_sensors = running_sensors_by_job(snapshot, sensors);
     let mut nodes = Vec::new();
     for pool in pools {
         let node = |claim, sensor| WaitNode { pool, claim, sensor, waits_for: BTreeSet::new() };
@@ -111,6 +110,20 @@ fn build_wait_graph<'a>(
 
     add_sensor_waits(&mut nodes, &running_sensors);
     nodes
+}
+
+/// Returns the sensors of the snapshot's engine that were running when it was taken, by their job names.
+fn running_sensors_by_job<'a>(
+    snapshot: &LineageEvent,
+    sensors: &[&'a LineageRun],
+) -> BTreeMap<&'a str, &'a LineageRun> {
+    let at = snapshot.timestamp();
+    let was_running = |run: &&LineageRun| {
+        run.start_time().is_some_and(|start| start <= at)
+            && run.end_time_and_outcome().is_none_or(|(end, _)| end > at)
+    };
+    let of_engine = sensors.iter().copied().filter(|run| run.name.namespace == snapshot.run.namespace);
+    of_engine.filter(was_running).map(|run| (run.name.job.as_str(), run)).collect()
 }
 
 /// Adds an edge from each sensor (a task that waits for other jobs) to the nodes that hold up one of those jobs.
@@ -182,28 +195,26 @@ fn build_hazard(
         if !shown.insert(index) {
             continue;
         }
-        let WaitNode { pool: PoolSnapshot { name, slots, .. }, claim, sensor, waits_for } = &nodes[index];
-        next.extend(waits_for.intersection(stuck));
-        if let Some(sensor) = sensor {
-            let what = format!(
-                "holds {} of {slots} slots of pool {name}, and waits for {}",
-                claim.slots,
-                awaited_jobs(sensor).join(", ")
-            );
-            hazard.add_timeline_entry(
-                sensor.start_time().unwrap_or(snapshot.timestamp()),
-                &sensor.name,
-                what,
-            );
-        } else {
-            hazard.add_timeline_entry(
-                snapshot.timestamp(),
-                HazardRun { job: claim.job.clone(), run_id: None },
-                format!("waits for a slot in pool {name}"),
-            );
-        }
+        next.extend(nodes[index].waits_for.intersection(stuck));
+        add_wait_to_timeline(&mut hazard, &nodes[index], snapshot.timestamp());
     }
     hazard
+}
+
+/// Adds an entry that shows what a stuck task holds and waits for. `seen_at` is the time of the pool snapshot.
+fn add_wait_to_timeline(hazard: &mut Hazard, task: &WaitNode<'_>, seen_at: UnixMillis) {
+    let WaitNode { pool: PoolSnapshot { name, slots, .. }, claim, sensor, .. } = task;
+    if let Some(sensor) = sensor {
+        let what = format!(
+            "holds {} of {slots} slots of pool {name}, and waits for {}",
+            claim.slots,
+            awaited_jobs(sensor).join(", ")
+        );
+        hazard.add_timeline_entry(sensor.start_time().unwrap_or(seen_at), &sensor.name, what);
+    } else {
+        let run = HazardRun { job: claim.job.clone(), run_id: None };
+        hazard.add_timeline_entry(seen_at, run, format!("waits for a slot in pool {name}"));
+    }
 }
 
 /// Estimates when a task that started at `task_start` became ready: when the previous task of its workflow ended,
@@ -225,15 +236,7 @@ fn estimate_ready_time(
 /// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4). A sensor is a task that
 /// holds a slot while it waits for another job.
 pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
-    // The failed sensors, by namespace, awaited job and time of failure.
-    let mut failed_sensors: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
-    for sensor in sensors {
-        if let Some((at, RunEnding::Failed)) = sensor.end_time_and_outcome() {
-            for job in awaited_jobs(sensor) {
-                failed_sensors.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
-            }
-        }
-    }
+    let failed_sensors = FailedSensors::new(sensors);
     let task_ends_by_workflow: BTreeSet<(NameHash, UnixMillis)> =
         runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end_time()?))).collect();
     // A task was deadlocked if it had long been ready, and started just after its sensors failed.
@@ -241,27 +244,50 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
         let start = task.start_time()?;
         let workflow = runs.parent(task)?;
         let ready = estimate_ready_time(workflow, start, &task_ends_by_workflow)?;
-        let namespace = task.name.namespace.as_str();
-        // The sensors that waited for `job`, and failed just before the task started.
-        let recent_failures = |job| {
-            failed_sensors.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start))
-        };
-        // The sensor held a slot of the task's pool for longer than clock skew could explain.
-        let was_blocking = |sensor: &&LineageRun| {
-            sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
-                && sensor.facts.pool == task.facts.pool
-        };
-        let sensors = job_and_ancestor_names(&task.name.job)
-            .flat_map(recent_failures)
-            .flat_map(|(_, sensors)| sensors)
-            .copied();
-        let sensors: Vec<&LineageRun> = sensors.filter(was_blocking).take(MAX_TRACE_TASKS).collect();
+        let sensors = failed_sensors.blocking(task, ready, start);
         if sensors.is_empty() {
             return None;
         }
         build_inferred_hazard(task, &sensors, ready, start)
     };
     runs.valid_runs().filter_map(infer_hazard).collect()
+}
+
+/// The sensors that failed, by namespace, awaited job and time of failure.
+struct FailedSensors<'a>(BTreeMap<(&'a str, &'a str, UnixMillis), Vec<&'a LineageRun>>);
+
+impl<'a> FailedSensors<'a> {
+    fn new(sensors: &[&'a LineageRun]) -> Self {
+        let mut failed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for &sensor in sensors {
+            if let Some((at, RunEnding::Failed)) = sensor.end_time_and_outcome() {
+                for job in awaited_jobs(sensor) {
+                    failed
+                        .entry((sensor.name.namespace.as_str(), job.as_str(), at))
+                        .or_default()
+                        .push(sensor);
+                }
+            }
+        }
+        Self(failed)
+    }
+
+    /// Returns the sensors that kept `task` from starting between `ready` and `start`. Each one waited for the
+    /// task while it held a slot of the task's pool, and failed just before the task started.
+    fn blocking(&self, task: &'a LineageRun, ready: UnixMillis, start: UnixMillis) -> Vec<&'a LineageRun> {
+        let namespace = task.name.namespace.as_str();
+        let failed_just_before =
+            |job| self.0.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
+        let held_a_needed_slot = |sensor: &&LineageRun| {
+            // A shorter wait could be clock skew.
+            let has_held_for_long =
+                sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start);
+            has_held_for_long && sensor.facts.pool == task.facts.pool
+        };
+        let failures = job_and_ancestor_names(&task.name.job).flat_map(failed_just_before);
+        let sensors = failures.flat_map(|(_, sensors)| sensors).copied();
+        sensors.filter(held_a_needed_slot).take(MAX_TRACE_TASKS).collect()
+    }
 }
 
 /// Describes a task that was ready at `ready`, but started only at `start`, when `sensors` had failed.

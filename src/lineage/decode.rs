@@ -111,20 +111,10 @@ pub fn decode_with_version(
     let sql_left = if version >= RulesVersion::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
     let mut decoder = Decoder { version, sql_left };
     let decode = |fields: EventFields<'_>| {
-        let rejection =
-            |cause| Rejection { cause, placeholder: build_placeholder(fields, version).map(Box::new) };
-        let was_exhausted = decoder.sql_left == 0;
-        let event = decoder.decode_event(fields);
-
-        let has_sql = |event: &LineageEvent| {
-            let EventContent::Run(_, facts) = &event.content else { return false };
-            facts.script.is_some()
-        };
-        match event {
-            // Unparsed SQL counts as a harmful write, which would cause false races.
-            Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
-            event => event.map_err(|error| rejection(error.into())),
-        }
+        decoder.decode_within_sql_limit(fields).map_err(|cause| Rejection {
+            cause,
+            placeholder: build_placeholder(fields, version).map(Box::new),
+        })
     };
     let size_of = |result: &Result<Option<LineageEvent>, Rejection>| match result {
         Ok(event) => encoded_size(event),
@@ -215,7 +205,8 @@ fn salvage_mentions(fields: EventFields<'_>, version: RulesVersion) -> Option<Ve
 /// sets. Returns `None` if it names neither, or under rules 2, which have no placeholders.
 fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
-    if version < RulesVersion::Three || (!fields.run.is_object() && kind.is_empty()) {
+    let describes_no_run = !fields.run.is_object() && kind.is_empty();
+    if version < RulesVersion::Three || describes_no_run {
         return None;
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
@@ -229,9 +220,10 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
     let mention_of =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
     let pools = facets.field("quorate_pools").field("pools").list_items(MAX_LIST_LENGTH).unwrap_or_default();
-    // Without a run ID, or for a pool snapshot, the placeholder keeps only the affected names.
-    let run_id = if pools.is_empty() { decode_name(id, "").ok() } else { None };
+    let is_pool_snapshot = !pools.is_empty();
+    let run_id = if is_pool_snapshot { None } else { decode_name(id, "").ok() };
     let Some(id) = run_id else {
+        // There is no run to exclude, so the placeholder keeps only the affected names.
         mentions.extend(
             pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(mention_of),
         );
@@ -241,20 +233,27 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
     let unknown = RunName::unknown_run();
     let namespace = namespace.unwrap_or(unknown.namespace);
     let job = job.unwrap_or(unknown.job);
+    let run = RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job };
+    Some(LineageEvent::placeholder(run, salvage_content(fields, &kind, facets, mentions)))
+}
+
+/// Returns the content of the placeholder for a rejected event whose run is known. `kind` is the event's type,
+/// `facets` are those of its run, and `mentions` are its valid data sets.
+fn salvage_content(
+    fields: EventFields<'_>,
+    kind: &str,
+    facets: Json<'_>,
+    mentions: Vec<DatasetMention>,
+) -> EventContent {
+    // An event that names a resource was a program's lock or access event.
+    if let Ok(resource) = decode_name(fields.resource, "") {
+        return EventContent::Step(StepOperation::Read, resource);
+    }
     // The placeholder needs to show only whether the run has ended.
-    let phase =
-        if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
+    let phase = if ["COMPLETE", "FAIL", "ABORT"].contains(&kind) { RunPhase::Fail } else { RunPhase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
     let facts = RunMetadata { mentions, script, ..decode_task_graph_facets(facets).unwrap_or_default() };
-    // An event that names a resource was a program's lock or access event.
-    let content = match decode_name(fields.resource, "") {
-        Ok(resource) => EventContent::Step(StepOperation::Read, resource),
-        Err(_) => placeholder_content(phase, facts),
-    };
-    Some(LineageEvent::placeholder(
-        RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
-        content,
-    ))
+    placeholder_content(phase, facts)
 }
 
 /// The parts of an event that show which data sets its run reads and writes.
@@ -275,6 +274,21 @@ struct Decoder {
 }
 
 impl Decoder {
+    /// Decodes one event like [`Self::decode_event`], but rejects one with SQL once the request has used up its
+    /// limit. Its SQL would stay unparsed and count as a harmful write, which would cause false races.
+    fn decode_within_sql_limit(
+        &mut self,
+        fields: EventFields<'_>,
+    ) -> Result<Option<LineageEvent>, RejectionCause> {
+        let was_exhausted = self.sql_left == 0;
+        let Some(event) = self.decode_event(fields)? else { return Ok(None) };
+        let has_sql = matches!(&event.content, EventContent::Run(_, facts) if facts.script.is_some());
+        if was_exhausted && has_sql {
+            return Err(RejectionCause::TooMuchSql);
+        }
+        Ok(Some(event))
+    }
+
     /// Decodes one event. Returns `None` if it describes only a job or a data set, and no run.
     fn decode_event(&mut self, fields: EventFields<'_>) -> Result<Option<LineageEvent>, BadEvent> {
         let EventFields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
@@ -291,18 +305,36 @@ impl Decoder {
 
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let access_fields = AccessFields { run_facets, sql, job_type, inputs, outputs };
+        let content = self.decode_content(&kind, resource, access_fields)?;
+        Ok(Some(LineageEvent {
+            nanos,
+            sequence: sequence.integer_part().unwrap_or(0),
+            run: RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
+            content,
+            exclusion: self.check_delivery_delay(nanos / NANOS_PER_MILLI, received),
+            is_from_dbt: job_type.field("integration").uppercase_text() == "DBT",
+        }))
+    }
+
+    /// Decodes the part of an event that depends on its type, `kind`.
+    fn decode_content(
+        &mut self,
+        kind: &str,
+        resource: Json<'_>,
+        fields: AccessFields<'_>,
+    ) -> Result<EventContent, BadEvent> {
         let step = |operation| Ok(EventContent::Step(operation, decode_name(resource, "a resource")?));
         let mut run_event = |phase| {
-            let mut facts = decode_task_graph_facets(run_facets)?;
-            (facts.mentions, facts.script) = self.decode_accesses(phase, access_fields)?;
+            let mut facts = decode_task_graph_facets(fields.run_facets)?;
+            (facts.mentions, facts.script) = self.decode_accesses(phase, fields)?;
             Ok(EventContent::Run(phase, Box::new(facts)))
         };
-        let content = match kind.as_str() {
+        match kind {
             "START" => run_event(RunPhase::Start),
             "RUNNING" => run_event(RunPhase::Running),
             "COMPLETE" => run_event(RunPhase::Complete),
             "FAIL" | "ABORT" => run_event(RunPhase::Fail),
-            "OTHER" | "" => match run_facets.field("quorate_pools") {
+            "OTHER" | "" => match fields.run_facets.field("quorate_pools") {
                 facet if facet.is_object() => decode_pools(facet.field("pools")).map(EventContent::Pools),
                 _ => run_event(RunPhase::Other),
             },
@@ -312,27 +344,21 @@ impl Decoder {
             "READ" => step(StepOperation::Read),
             "WRITE" => step(StepOperation::Write),
             _ => Err(BadEvent::Type),
-        }?;
+        }
+    }
 
-        let at = nanos / NANOS_PER_MILLI;
-        // Only a recording has arrival times. From rules 3 on, an old event may be merely late, so it is kept
-        // apart from those with a wrong clock.
-        let received_ms = received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000));
-        let exclusion = if received_ms.abs_diff(at) <= MAX_DELIVERY_DELAY.as_millis() {
+    /// Returns whether an event must be excluded because its time, `at_ms`, is too far from its arrival.
+    /// `received` is the arrival time in seconds, which only a recording has.
+    fn check_delivery_delay(&self, at_ms: u64, received: Json<'_>) -> ExclusionReason {
+        let received_ms = received.integer_part().map_or(at_ms, |seconds| seconds.saturating_mul(1_000));
+        if received_ms.abs_diff(at_ms) <= MAX_DELIVERY_DELAY.as_millis() {
             ExclusionReason::None
-        } else if received_ms > at && self.version >= RulesVersion::Three {
+        } else if received_ms > at_ms && self.version >= RulesVersion::Three {
+            // From rules 3 on, an old event may be merely late.
             ExclusionReason::Late
         } else {
             ExclusionReason::ClockOff
-        };
-        Ok(Some(LineageEvent {
-            nanos,
-            sequence: sequence.integer_part().unwrap_or(0),
-            run: RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
-            content,
-            exclusion,
-            is_from_dbt: job_type.field("integration").uppercase_text() == "DBT",
-        }))
+        }
     }
 
     /// Returns the event's outputs and inputs, and the effects of its SQL if it has any.
@@ -364,26 +390,32 @@ impl Decoder {
             }
         }
 
-        let [query, dialect] = sql.fields(["query", "dialect"]);
-        let script = query.text().map(|mut query| {
-            let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
-            // Without autocommit, Postgres runs the whole script in one transaction. Other databases commit
-            // some statements regardless of that setting.
-            if scheme == Some("postgres")
-                && run_facets.field("airflow").field("task").field("autocommit").is_false()
-            {
-                query.insert_str(0, "BEGIN;");
-            }
-            let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
-            SqlEffects::parse_sql(
-                &query,
-                dialect.text().as_deref().or(scheme).unwrap_or_default(),
-                &names,
-                &mut self.sql_left,
-            )
-            .under_rules(version)
-        });
+        let script = self.decode_sql(sql, run_facets, &mentions);
         Ok((mentions, script))
+    }
+
+    /// Returns the effects of the query in an event's `sql` facet, or `None` if there is no query. `mentions`
+    /// are the event's data sets, of which the first shows the kind of database.
+    fn decode_sql(
+        &mut self,
+        sql: Json<'_>,
+        run_facets: Json<'_>,
+        mentions: &[DatasetMention],
+    ) -> Option<SqlEffects> {
+        let [query, dialect] = sql.fields(["query", "dialect"]);
+        let mut query = query.text()?;
+        let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
+        // Without autocommit, Postgres runs the whole script in one transaction. Other databases commit some
+        // statements regardless of that setting.
+        if scheme == Some("postgres")
+            && run_facets.field("airflow").field("task").field("autocommit").is_false()
+        {
+            query.insert_str(0, "BEGIN;");
+        }
+        let stated_dialect = dialect.text();
+        let dialect = stated_dialect.as_deref().or(scheme).unwrap_or_default();
+        let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
+        Some(SqlEffects::parse_sql(&query, dialect, &names, &mut self.sql_left).under_rules(self.version))
     }
 }
 

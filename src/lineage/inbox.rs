@@ -96,18 +96,21 @@ impl EventInbox {
         if ahead_by > WORKFLOW_END_GRACE {
             return Some(EventTimeError::Future(ahead_by.as_millis() / 1_000));
         }
-        // From rules 3 on, an old event is accepted if it is a placeholder, comes from dbt (which reports
-        // when its command ends), belongs to a run that was in progress, or is a duplicate.
-        let is_age_explained = |current| {
-            event.is_placeholder()
-                || (event.is_from_dbt && matches!(event.content, EventContent::Run(..)))
-                || is_late_delivery(current, event)
-                || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)))
-        };
-        if age <= MAX_DELIVERY_DELAY || self.current_runs.as_ref().is_some_and(is_age_explained) {
+        if age <= MAX_DELIVERY_DELAY || self.accepts_old_event(event) {
             return None;
         }
         Some(EventTimeError::Late(age.as_millis() / 1_000))
+    }
+
+    /// Returns whether something other than a wrong clock explains why `event` is old (LIVE-6).
+    fn accepts_old_event(&self, event: &LineageEvent) -> bool {
+        let Some(current_runs) = &self.current_runs else {
+            return false; // Rules 2 accept no old events.
+        };
+        // dbt reports its runs only when its command ends.
+        let is_dbt_run = event.is_from_dbt && matches!(event.content, EventContent::Run(..));
+        let is_duplicate = || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)));
+        event.is_placeholder() || is_dbt_run || is_late_delivery(current_runs, event) || is_duplicate()
     }
 
     /// Adds an event that arrives at `now`. If its timestamp is rejected, a placeholder is buffered instead, which
@@ -115,37 +118,52 @@ impl EventInbox {
     ///
     /// # Errors
     /// Returns [`EventTimeError`] if the event's timestamp is too far from `now`.
-    pub fn add(&mut self, mut event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
-        let time_error = self.check_time(&event, now);
-        let uses_rules_3 = self.current_runs.is_some();
-        match time_error {
-            // The placeholder marks the rejected event's data sets as unknown.
-            Some(_) if uses_rules_3 => event = event.into_skewed_placeholder().with_time(now),
-            // LIVE-5: the rejected event may have been the run's end, so its run is excluded.
-            Some(time_error) => {
-                let EventContent::Run(..) = event.content else { return Err(time_error) };
-                let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
-                let content = EventContent::Run(RunPhase::Other, Box::default());
-                event = LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event };
-            }
-            // Rules 2 track neither duplicates nor late events.
-            None if !uses_rules_3 => {}
-            // A placeholder has no time of its own.
-            None if event.is_placeholder() => event = event.with_time(now),
-            None => {
-                let is_new = self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event)));
-                if !is_new {
-                    return Ok(());
-                }
-                self.track_lateness(&mut event, now);
-            }
+    pub fn add(&mut self, event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
+        if let Some(time_error) = self.check_time(&event, now) {
+            self.add_placeholder_for_rejected(event, now);
+            return Err(time_error);
         }
+        self.add_accepted(event, now);
+        Ok(())
+    }
 
+    const fn uses_rules_3(&self) -> bool {
+        self.current_runs.is_some()
+    }
+
+    /// Buffers a placeholder for an event whose timestamp was rejected.
+    fn add_placeholder_for_rejected(&mut self, event: LineageEvent, now: UnixMillis) {
+        if self.uses_rules_3() {
+            // This placeholder marks the rejected event's data sets as unknown.
+            self.buffer(event.into_skewed_placeholder().with_time(now));
+        } else if let EventContent::Run(..) = event.content {
+            // LIVE-5: the rejected event may have been the run's end, so its run is excluded.
+            let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
+            let content = EventContent::Run(RunPhase::Other, Box::default());
+            self.buffer(LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event });
+        }
+    }
+
+    /// Buffers an event whose timestamp was accepted, unless it is a duplicate.
+    fn add_accepted(&mut self, mut event: LineageEvent, now: UnixMillis) {
+        if !self.uses_rules_3() {
+            return self.buffer(event); // Rules 2 track neither duplicates nor late events.
+        }
+        if event.is_placeholder() {
+            return self.buffer(event.with_time(now)); // A placeholder has no time of its own.
+        }
+        let is_new = self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event)));
+        if is_new {
+            self.track_lateness(&mut event, now);
+            self.buffer(event);
+        }
+    }
+
+    fn buffer(&mut self, event: LineageEvent) {
         let bytes = encoded_size(&event);
         if self.events.insert(event) {
             self.bytes += bytes;
         }
-        time_error.map_or(Ok(()), Err)
     }
 
     /// Records how late an accepted event is, from rules 3 on. An old event is marked as late unless its run or
@@ -181,7 +199,7 @@ impl EventInbox {
     /// Removes and returns the events from before `time`, oldest first (LIVE-1). Events in an ongoing burst
     /// of late events stay until their run's end arrives.
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
-        // A burst is over once no more late events arrive, or when it has lasted too long.
+        // A burst continues while late events keep arriving, up to a time limit.
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_WAIT_FOR_END_EVENT);
         self.accept_delayed_events();
         let ends = self
@@ -201,14 +219,18 @@ impl EventInbox {
             self.events.extract_if(.., |event| event.timestamp() < time && !awaits_end(event)).collect();
         self.bytes = self.bytes.saturating_sub(due.iter().map(encoded_size).sum());
 
-        // Bound the memory for duplicate detection, by count and by age.
+        self.forget_oldest_seen_events(time);
+        due
+    }
+
+    /// Bounds the memory for duplicate detection, by count and by age at `time`.
+    fn forget_oldest_seen_events(&mut self, time: UnixMillis) {
         let seen = &mut self.seen.0;
         while seen.len() > MAX_DEDUPLICATED_EVENTS
             || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_IDLE_TIME)
         {
             seen.pop_first();
         }
-        due
     }
 
     /// Accepts buffered events that were excluded as too old, if a newer event shows that their run or its

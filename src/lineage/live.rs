@@ -26,6 +26,7 @@
 //! same gauges.
 
 mod eviction;
+mod race_counts;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -38,13 +39,12 @@ use crate::{
     RulesVersion, deadlocks,
     event::{Dataset, EventContent, ExclusionReason, LineageEvent, RunPhase, StepOperation, encoded_size},
     flaws::{Flaw, Flaws},
-    hazard::{Confidence, Hazard, HazardKind},
+    hazard::{Confidence, Hazard},
     links::DatasetLinks,
     locks,
-    races::{self, Race, RaceSearchOptions, RaceSide},
+    races::Race,
     rows::NameHash,
     run::{LineageRun, MAX_DELIVERY_DELAY, Runs},
-    sql::WriteKind,
     statements,
     unknown::{self, UncertaintyCheck},
 };
@@ -344,49 +344,19 @@ impl Tracker {
         }
     }
 
-    /// Returns whether one of the two accesses in a race is in doubt because lineage events were missed
-    /// (LIVE-4). The missed events may have included the end of the access's run or, for a dbt model, its
-    /// SQL. Rules 2 never doubt an access.
-    fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
-        let run = side.access.run;
-        let last_loss = self.runs.context().history.last_loss;
-        // `missed_at` is reset once the gauges are complete again, whereas `last_loss` is kept.
-        let may_have_ended =
-            !run.has_reported_end() && self.missed_at.is_some_and(|at| run.last_event_at <= at);
-        let may_lack_sql = side.access.from <= last_loss
-            && side.access.write_kind() == Some(WriteKind::Unknown)
-            && run.facts.script.is_none()
-            && statements::is_dbt_writer(run);
-        self.uses_rules_3() && (may_have_ended || may_lack_sql)
-    }
-
     /// Stores an event according to its kind, and notes in `window` what it affects. A step is a program's own
     /// lock or access event, and a gap means that events were missed.
-    fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
-        let key = event.run.key;
+    fn add(&mut self, event: LineageEvent, window: &mut WindowAccumulator) {
         let at = event.timestamp();
         match &event.content {
             EventContent::Run(phase, facts) => {
-                let known_run = self.runs.get(&key);
-                // A run that reports late may have overlapped the runs of missed events.
-                if self.uses_rules_3() && known_run.is_none() && at <= self.runs.context().history.last_loss {
+                let is_new_run = self.runs.get(&event.run.key).is_none();
+                if self.uses_rules_3() && is_new_run && at <= self.runs.context().history.last_loss {
+                    // This run reports late, and may have overlapped the runs of missed events.
                     window.unknown.extend(facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
-                if known_run.is_none() && at <= self.forgotten_until {
-                    // Under rules 2, this may be a duplicate, which must not reopen an evicted run.
-                    if !self.uses_rules_3() {
-                        return;
-                    }
-                    // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
-                    event.exclusion = event.exclusion.max(ExclusionReason::Late);
-                }
-                // A heartbeat only confirms that an open run is still running, so it is not news by itself.
-                let is_heartbeat = *phase == RunPhase::Running
-                    && known_run.is_some_and(|run| run.end_time_and_outcome().is_none());
-                let may_reveal_overlap = self.runs.add(event);
-                if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
-                    window.updated_runs.insert(key);
-                }
+                let phase = *phase;
+                self.add_run_event(event, phase, window);
             }
             EventContent::Step(operation, name) => {
                 if *operation != StepOperation::Release {
@@ -406,6 +376,27 @@ impl Tracker {
                 }
             }
             EventContent::Gap => self.record_missed_events(at.max(window.since)),
+        }
+    }
+
+    /// Adds an event to its run, and lists that run as updated in `window` if the event may reveal a race.
+    fn add_run_event(&mut self, mut event: LineageEvent, phase: RunPhase, window: &mut WindowAccumulator) {
+        let key = event.run.key;
+        let known_run = self.runs.get(&key);
+        let is_from_evicted_period = known_run.is_none() && event.timestamp() <= self.forgotten_until;
+        if is_from_evicted_period {
+            if !self.uses_rules_3() {
+                return; // Under rules 2, this may be a duplicate, which must not reopen an evicted run.
+            }
+            // The inbox has removed duplicates, so this is a new run that may have overlapped the evicted ones.
+            event.exclusion = event.exclusion.max(ExclusionReason::Late);
+        }
+        // A heartbeat only confirms that an open run is still running.
+        let is_heartbeat =
+            phase == RunPhase::Running && known_run.is_some_and(|run| run.end_time_and_outcome().is_none());
+        let may_reveal_overlap = self.runs.add(event);
+        if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
+            window.updated_runs.insert(key);
         }
     }
 
@@ -440,61 +431,6 @@ impl Tracker {
         is_partial
     }
 
-    /// Counts the races on each data set in this window: those that are ongoing or newly detected (LIVE-2).
-    /// Marks a data set as unknown if a race on it is uncertain or may have been missed.
-    fn count_races(&mut self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
-        let LineageMeasurement { flaws, witnesses, .. } = measured;
-        let counted_before = &self.runs.context().history.counted;
-        let mut counted = BTreeSet::new();
-        // Returns whether a race is newly detected, and remembers it for the next window.
-        let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
-            let has_updated_run = race.involves_any(&window.updated_runs);
-            // Rules 2 do not remember races.
-            if !self.runs.uses_rules_3() {
-                return has_updated_run;
-            }
-            let id = race_id(race);
-            let was_counted = counted_before.contains(&id);
-            // An uncertain race is not counted yet, so it must stay new.
-            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || was_counted) {
-                counted.insert(id);
-            }
-            // Any run can reveal a race between two others, so a race without an updated run can be new. That
-            // is trusted only if the race is more recent than the evicted runs and the history is not full.
-            let is_recent = race.sides.iter().any(|side| side.start_time() > self.forgotten_until);
-            let is_history_complete = counted_before.len() < MAX_REMEMBERED_RACES;
-            !was_counted && (has_updated_run || (is_recent && is_history_complete))
-        };
-
-        let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
-        races::visit_races(&self.runs, search, flaws, |dataset, races, is_incomplete| {
-            let mut tally = RaceTally::default();
-            for race in races {
-                let is_uncertain = race.sides.iter().any(|side| self.is_uncertain(side));
-                let is_new = is_new(race, is_uncertain);
-                let is_past = race.sides.iter().any(|side| side.access.to <= window.since);
-                if is_uncertain {
-                    if race.involves_any(&window.updated_runs) || !is_past {
-                        window.unknown.insert(dataset.clone());
-                    }
-                    continue;
-                }
-                if is_past && !is_new {
-                    continue;
-                }
-                if is_new && witnesses.len() < MAX_EXAMPLE_HAZARDS {
-                    witnesses.push(race.to_hazard(dataset));
-                }
-                tally.add(race);
-            }
-            window.values.insert((SeriesSubject::Table, dataset.clone()), tally.gauge_values());
-            if is_incomplete {
-                window.unknown.insert(dataset.clone());
-            }
-        });
-        self.runs.context_mut().history.counted = counted;
-    }
-
     /// Creates gauge series for each data set on which a race may have been missed. Then copies every data
     /// set's gauge values and unknown status to the other names by which it is known.
     fn copy_gauges_to_aliases(&self, window: &mut WindowAccumulator) {
@@ -505,16 +441,7 @@ impl Tracker {
             .unknown
             .extend(Vec::from_iter(representatives.map(|representative| (*representative).clone())));
 
-        for name in &window.unknown {
-            let has_series = |subject| {
-                let key = (subject, name.clone());
-                self.known.contains_key(&key) || window.values.contains_key(&key)
-            };
-            // An unknown name is assumed to be a table, unless it already has a resource or pool series.
-            if ![SeriesSubject::Resource, SeriesSubject::Pool].into_iter().any(has_series) {
-                window.values.entry((SeriesSubject::Table, name.clone())).or_default();
-            }
-        }
+        self.add_series_for_unknown_tables(window);
 
         for (name, representative) in representative_of {
             if window.unknown.contains(representative) {
@@ -523,6 +450,19 @@ impl Tracker {
             if let Some(counts) = window.values.get(&(SeriesSubject::Table, representative.clone())).copied()
             {
                 window.values.insert((SeriesSubject::Table, name.clone()), counts);
+            }
+        }
+    }
+
+    /// Gives each unknown data set a table's series, unless it already has the series of a resource or pool.
+    fn add_series_for_unknown_tables(&self, window: &mut WindowAccumulator) {
+        for name in &window.unknown {
+            let has_series = |subject| {
+                let key = (subject, name.clone());
+                self.known.contains_key(&key) || window.values.contains_key(&key)
+            };
+            if !has_series(SeriesSubject::Resource) && !has_series(SeriesSubject::Pool) {
+                window.values.entry((SeriesSubject::Table, name.clone())).or_default();
             }
         }
     }
@@ -562,8 +502,29 @@ impl Tracker {
     /// series churn.
     fn add_gauges(&mut self, window: &WindowAccumulator, gauges: &mut Vec<Gauge>) -> usize {
         let now = self.now;
-        let values = &window.values;
-        for (name, counts) in values {
+        self.update_series_usage(window);
+
+        let mut ranked: Vec<_> = std::mem::take(&mut self.known).into_iter().collect();
+        ranked.retain(|(_, usage)| now.since(usage.last_used) < MAX_IDLE_TIME);
+        ranked.sort_by_key(|(_, usage)| (Reverse(usage.last_hazard), usage.first_used));
+        let mut names_by_subject: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
+        for (key @ (subject, _), _) in &ranked {
+            let count = names_by_subject.entry(*subject).or_default();
+            *count += 1;
+            if *count <= MAX_DATASETS {
+                self.push_dataset_gauges(key, window, gauges);
+            }
+        }
+
+        let mut budget = RetentionBudget::default();
+        self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
+        names_by_subject.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
+    }
+
+    /// Records which names have series in this window, and which of them have or may have a hazard.
+    fn update_series_usage(&mut self, window: &WindowAccumulator) {
+        let now = self.now;
+        for (name, counts) in &window.values {
             let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let usage = self.known.entry(name.clone()).or_insert(new);
             usage.last_used = now;
@@ -574,31 +535,26 @@ impl Tracker {
                 usage.last_hazard = now;
             }
         }
+    }
 
-        let mut ranked: Vec<_> = std::mem::take(&mut self.known).into_iter().collect();
-        ranked.retain(|(_, usage)| now.since(usage.last_used) < MAX_IDLE_TIME);
-        ranked.sort_by_key(|(_, usage)| (Reverse(usage.last_hazard), usage.first_used));
-        let mut names_by_subject: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
-        for (key @ (subject, dataset), _) in &ranked {
-            let count = names_by_subject.entry(*subject).or_default();
-            *count += 1;
-            if *count <= MAX_DATASETS {
-                let (attribute, names) = subject.attribute_and_metric_names();
-                let counts = names.iter().copied().zip(values.get(key).copied().unwrap_or_default());
-                let is_unknown = window.unknown.contains(dataset);
-                // Rules 2 have no gauge for unknown data sets.
-                let unknown_gauge = self.uses_rules_3().then_some((UNKNOWN_METRIC, is_unknown.into()));
-                for (name, value) in counts.chain(unknown_gauge) {
-                    let attributes =
-                        vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
-                    gauges.push(Gauge { name, attributes, value });
-                }
-            }
+    /// Adds the gauges of one table, resource or pool. They are zero if `window` has no counts for it.
+    fn push_dataset_gauges(
+        &self,
+        key: &(SeriesSubject, Dataset),
+        window: &WindowAccumulator,
+        gauges: &mut Vec<Gauge>,
+    ) {
+        let (subject, dataset) = key;
+        let (attribute, names) = subject.attribute_and_metric_names();
+        let counts = names.iter().copied().zip(window.values.get(key).copied().unwrap_or_default());
+        let is_unknown = window.unknown.contains(dataset);
+        // Rules 2 have no gauge for unknown data sets.
+        let unknown_gauge = self.uses_rules_3().then_some((UNKNOWN_METRIC, is_unknown.into()));
+        for (name, value) in counts.chain(unknown_gauge) {
+            let attributes =
+                vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
+            gauges.push(Gauge { name, attributes, value });
         }
-
-        let mut budget = RetentionBudget::default();
-        self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
-        names_by_subject.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
 }
 
@@ -608,57 +564,5 @@ fn add_flaw_gauges(measured: &mut LineageMeasurement) {
     for flaw in Flaw::VARIANTS.iter().filter(|flaw| ![Flaw::BadEvent, Flaw::Repeated].contains(flaw)) {
         let attributes = vec![("flaw", <&str>::from(flaw).to_owned())];
         measured.gauges.push(Gauge { name: "lineage.flaws", attributes, value: measured.flaws.count(*flaw) });
-    }
-}
-
-/// The runs that race on one data set, by the gauge that counts them.
-#[derive(Default)]
-struct RaceTally {
-    writers: RacingRuns,
-    stale_writers: RacingRuns,
-    readers: RacingRuns,
-    unpooled_writers: RacingRuns,
-}
-
-impl RaceTally {
-    fn add(&mut self, race: &Race<'_>) {
-        let is_between_writers = race.kind != HazardKind::ReadWhileWritten;
-        self.writers.add(race, |_| is_between_writers);
-        self.unpooled_writers.add(race, |_| is_between_writers && race.shared_pool().is_none());
-        self.stale_writers.add(race, |_| race.kind == HazardKind::LostUpdate);
-        self.readers.add(race, |side| side.table_effect().write.is_none());
-    }
-
-    /// Returns the values of a table's gauges, in the order of its metrics.
-    fn gauge_values(&self) -> [usize; 4] {
-        // Of the updates that overwrite each other, one survives.
-        let lost_updates = self.stale_writers.count().saturating_sub(1);
-        [self.writers.peak_concurrency(), lost_updates, self.readers.count(), self.unpooled_writers.count()]
-    }
-}
-
-/// The runs involved in races, each with the start and end of its access.
-#[derive(Default)]
-struct RacingRuns(BTreeMap<NameHash, (UnixMillis, UnixMillis)>);
-
-impl RacingRuns {
-    fn add(&mut self, race: &Race<'_>, counts: impl Fn(&RaceSide<'_>) -> bool) {
-        let sides = race.sides.iter().filter(|side| counts(side));
-        self.0.extend(sides.map(|side| (side.access.run.name.key, (side.start_time(), side.access.to))));
-    }
-
-    fn count(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Returns the peak number of concurrent runs. The result is at least two if any run races, because data
-    /// set versions can prove a race between runs that never overlapped.
-    fn peak_concurrency(&self) -> usize {
-        let (mut starts, mut ends): (Vec<_>, Vec<_>) = self.0.values().copied().unzip();
-        starts.sort_unstable();
-        ends.sort_unstable();
-        let ended_by = |at: &UnixMillis| ends.partition_point(|end| end <= at);
-        let running = (1_usize..).zip(&starts).map(|(started, at)| started.saturating_sub(ended_by(at)));
-        running.max().map_or(0, |most| most.max(2))
     }
 }

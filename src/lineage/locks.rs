@@ -122,6 +122,24 @@ impl Clocks<'_> {
         clock.tick_at(earlier_index).is_some_and(|tick| tick >= done.tick)
     }
 
+    /// Forgets all clocks and histories if a clock for `run` would exceed [`MAX_RUNS`], and records that as a
+    /// flaw of the run that made `step`.
+    fn reset_if_full(&mut self, run: NameHash, step: &ProgramStep<'_>, flaws: &mut Flaws) {
+        if self.runs.len() >= MAX_RUNS && !self.runs.contains_key(&run) {
+            flaws.record(Flaw::TooManyAtOnce, &step.event.run);
+            *self = Self::default();
+        }
+    }
+
+    /// Makes all steps of the run `from` so far happen before the next step of the run `to`.
+    fn order_runs(&mut self, from: NameHash, to: NameHash) {
+        let has_steps = self.runs.contains_key(&from);
+        if has_steps {
+            let clock = self.copy_and_increment_clock(from);
+            self.join_into(to, &clock);
+        }
+    }
+
     /// Merges `other` into a run's clock, so that all steps that `other` covers happen before the run's next
     /// one.
     fn join_into(&mut self, run: NameHash, other: &VectorClock) {
@@ -130,12 +148,28 @@ impl Clocks<'_> {
     }
 }
 
+/// The events of a run from which no certain hazard can be concluded (LOCK-5).
+#[derive(Clone, Copy)]
+enum UnclearEvents<'a> {
+    All,
+    /// This event and the earlier ones.
+    Until(&'a LineageEvent),
+}
+
+impl UnclearEvents<'_> {
+    fn includes(self, event: &LineageEvent) -> bool {
+        match self {
+            Self::All => true,
+            Self::Until(last) => event <= last,
+        }
+    }
+}
+
 struct HappensBeforeChecker<'a> {
     runs: &'a Runs,
     since: UnixMillis,
-    /// The runs whose lock and access events are missing or ambiguously ordered, each with its last affected
-    /// event. `None` means that all of the run's events are affected.
-    unclear: BTreeMap<NameHash, Option<&'a LineageEvent>>,
+    /// The runs whose lock and access events are missing or ambiguously ordered.
+    unclear: BTreeMap<NameHash, UnclearEvents<'a>>,
     clocks: Clocks<'a>,
     held: BTreeMap<NameHash, Vec<ProgramStep<'a>>>,
     /// The nested acquires, indexed by the lock that was held and then by the lock that was acquired.
@@ -174,21 +208,11 @@ pub(crate) fn find_lock_hazards(
     // the child ends. Each edge is applied just before the step at which it takes effect.
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
     for (index, step) in steps.iter().enumerate() {
-        let mut reset_if_full = |clocks: &mut Clocks<'_>, run| {
-            if clocks.runs.len() >= MAX_RUNS && !clocks.runs.contains_key(&run) {
-                flaws.record(Flaw::TooManyAtOnce, &step.event.run);
-                *clocks = Clocks::default();
-            }
-        };
         while let Some(RunEdge { from, to, .. }) = edges.next_if(|edge| edge.before_step <= index) {
-            reset_if_full(&mut checker.clocks, to);
-            // A run without a clock has had no steps that the edge could order.
-            if checker.clocks.runs.contains_key(&from) {
-                let clock = checker.clocks.copy_and_increment_clock(from);
-                checker.clocks.join_into(to, &clock);
-            }
+            checker.clocks.reset_if_full(to, step, flaws);
+            checker.clocks.order_runs(from, to);
         }
-        reset_if_full(&mut checker.clocks, step.run);
+        checker.clocks.reset_if_full(step.run, step, flaws);
         checker.process_step(*step);
     }
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
@@ -230,42 +254,39 @@ fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> 
 }
 
 /// Finds the runs whose lock and access events are missing or ambiguously ordered (LOCK-5).
-/// Maps each to its last affected event, or to `None` if all of its events are affected.
 fn find_ambiguous_runs<'a>(
     steps: &[ProgramStep<'a>],
     flaws: &mut Flaws,
-) -> BTreeMap<NameHash, Option<&'a LineageEvent>> {
+) -> BTreeMap<NameHash, UnclearEvents<'a>> {
     let mut unclear = BTreeMap::new();
     // For each lock, the event that acquired it and the re-entrant depth.
     let mut holders: BTreeMap<ResourceName<'_>, (&LineageEvent, usize)> = BTreeMap::new();
-    let all_events = None;
-    let mut mark = |event: &LineageEvent, until: Option<&'a LineageEvent>| {
+    let mut mark = |event: &LineageEvent, affected: UnclearEvents<'a>| {
         flaws.record(Flaw::UnclearSteps, &event.run);
-        let last_affected = unclear.entry(event.run.key).or_insert(until);
         // Once all of a run's events are affected, they stay so.
-        if last_affected.is_some() {
-            *last_affected = until;
+        if !matches!(unclear.get(&event.run.key), Some(UnclearEvents::All)) {
+            unclear.insert(event.run.key, affected);
         }
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (index, step) in steps.iter().enumerate() {
         let ties_with_previous = index > 0 && instant(&steps[index - 1]) == instant(step);
         if step.event.exclusion != ExclusionReason::None || ties_with_previous {
-            mark(step.event, all_events);
+            mark(step.event, UnclearEvents::All);
         }
         let holder = holders.get_mut(&step.resource).filter(|(_, depth)| *depth > 0);
         match (step.operation, holder) {
             (StepOperation::Acquire, Some((by, depth))) if by.run.key == step.run => *depth += 1,
             (StepOperation::Release, Some((by, depth))) if by.run.key == step.run => *depth -= 1,
             (StepOperation::Acquire, holder) => {
-                // Another run still holds the lock, so its release is missing.
                 if let Some((by, _)) = holder {
-                    mark(by, all_events);
+                    // Another run still holds the lock, so its release is missing.
+                    mark(by, UnclearEvents::All);
                 }
                 holders.insert(step.resource, (step.event, 1));
             }
             // The run does not hold the lock, so its acquire is missing.
-            (StepOperation::Release, _) => mark(step.event, Some(step.event)),
+            (StepOperation::Release, _) => mark(step.event, UnclearEvents::Until(step.event)),
             (StepOperation::Read | StepOperation::Write, _) => {}
         }
     }
@@ -309,26 +330,10 @@ impl<'a> HappensBeforeChecker<'a> {
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
         let writes = operation == StepOperation::Write;
         let own_read = history.reads.remove(&run);
-        // LOCK-3: another run wrote between this run's read and its write.
-        if writes
-            && let Some(read) = &own_read
-            && let Some(write) = &history.write
-            && read.step.event < write.step.event
-            && !self.is_ordered_by_lifetime(&write.step, &clocked.step)
-        {
-            self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &clocked]);
+        if writes && let Some(read) = &own_read {
+            self.check_atomicity(read, &history, &clocked);
         }
-        // LOCK-2: a read conflicts only with a write, but a write also conflicts with reads.
-        let is_unprotected = |earlier: &&ClockedStep<'a>| {
-            !self.clocks.happens_before(earlier, run)
-                && !earlier.shares_a_lock(&clocked)
-                && !self.is_ordered_by_lifetime(&earlier.step, &clocked.step)
-        };
-        let mut unprotected = history.write.as_ref().filter(is_unprotected);
-        if unprotected.is_none() && writes {
-            unprotected = history.reads.values().find(is_unprotected);
-        }
-        if let Some(earlier) = unprotected {
+        if let Some(earlier) = self.find_unprotected_access(&history, &clocked) {
             self.record_hazard(HazardKind::UnprotectedAccess, &[earlier, &clocked]);
         }
         if writes {
@@ -337,6 +342,39 @@ impl<'a> HappensBeforeChecker<'a> {
             history.reads.insert(run, clocked);
         }
         self.clocks.histories.insert(resource, history);
+    }
+
+    /// Records a hazard if another run wrote between one run's `read` and its `write` (LOCK-3).
+    fn check_atomicity(
+        &mut self,
+        read: &ClockedStep<'a>,
+        history: &AccessHistory<'a>,
+        write: &ClockedStep<'a>,
+    ) {
+        let Some(other_write) = &history.write else { return };
+        let is_between = read.step.event < other_write.step.event;
+        if is_between && !self.is_ordered_by_lifetime(&other_write.step, &write.step) {
+            self.record_hazard(HazardKind::NonAtomicAccess, &[read, other_write, write]);
+        }
+    }
+
+    /// Returns an earlier access that conflicts with `access`, and neither happens before it nor shares a lock
+    /// with it (LOCK-2). A read conflicts only with a write, but a write also conflicts with reads.
+    fn find_unprotected_access<'h>(
+        &self,
+        history: &'h AccessHistory<'a>,
+        access: &ClockedStep<'a>,
+    ) -> Option<&'h ClockedStep<'a>> {
+        let is_unprotected = |earlier: &&ClockedStep<'a>| {
+            !self.clocks.happens_before(earlier, access.step.run)
+                && !earlier.shares_a_lock(access)
+                && !self.is_ordered_by_lifetime(&earlier.step, &access.step)
+        };
+        if access.step.operation == StepOperation::Write {
+            history.write.iter().chain(history.reads.values()).find(is_unprotected)
+        } else {
+            history.write.iter().find(is_unprotected)
+        }
     }
 
     /// Returns whether `earlier` is known to happen before `later` just from the start and end times of their
@@ -393,14 +431,7 @@ impl<'a> HappensBeforeChecker<'a> {
                 break;
             }
             *budget -= 1;
-            // Two acquires can deadlock only if they belong to different runs that can reach them at once.
-            let cannot_deadlock_with = |member: &&ClockedStep<'a>| {
-                member.step.run == next.step.run
-                    || member.shares_a_lock(next)
-                    || self.is_ordered_by_lifetime(&next.step, &member.step)
-                    || self.is_ordered_by_lifetime(&member.step, &next.step)
-            };
-            if !path.iter().any(cannot_deadlock_with) {
+            if path.iter().all(|member| self.can_block_each_other(member, next)) {
                 path.push(next);
                 if self.find_cycle(path, budget) {
                     return true;
@@ -409,6 +440,15 @@ impl<'a> HappensBeforeChecker<'a> {
             }
         }
         false
+    }
+
+    /// Returns whether two acquires belong to different runs that can reach them at the same time.
+    fn can_block_each_other(&self, one: &ClockedStep<'a>, other: &ClockedStep<'a>) -> bool {
+        if one.step.run == other.step.run || one.shares_a_lock(other) {
+            return false;
+        }
+        !self.is_ordered_by_lifetime(&other.step, &one.step)
+            && !self.is_ordered_by_lifetime(&one.step, &other.step)
     }
 
     /// Records a hazard, unless it precedes `since` or is already recorded for the same runs. `trace` lists
@@ -421,12 +461,10 @@ impl<'a> HappensBeforeChecker<'a> {
         // it starts.
         let Some(resource) = trace.iter().map(|clocked| clocked.step.resource).min() else { return };
         // LOCK-5: a hazard is only possible if one of its runs has missing or ambiguously ordered steps.
-        let is_unclear = |clocked: &&&ClockedStep<'_>| {
-            let Some(last_affected) = self.unclear.get(&clocked.step.run) else { return false };
-            // Without a last affected event, all of the run's events are affected.
-            last_affected.is_none_or(|last_affected| clocked.step.event <= last_affected)
+        let is_unclear = |step: ProgramStep<'_>| {
+            self.unclear.get(&step.run).is_some_and(|events| events.includes(step.event))
         };
-        let unclear = trace.iter().find(is_unclear);
+        let unclear = trace.iter().find(|clocked| is_unclear(clocked.step));
         let confidence = if unclear.is_some() { Confidence::Possible } else { Confidence::Observed };
         let runs: BTreeSet<NameHash> = trace.iter().map(|clocked| clocked.step.run).collect();
         let found = self.found.entry((kind, confidence, resource)).or_default();
@@ -434,15 +472,9 @@ impl<'a> HappensBeforeChecker<'a> {
             return;
         }
 
-        let remedy = if kind == HazardKind::LockOrder {
-            "take these locks in the same order everywhere"
-        } else {
-            "protect every access with the same lock, and keep holding it between a read and the write \
-                 that depends on that read"
-        };
         let (namespace, name) = resource;
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
-        let mut hazard = Hazard::new(kind, confidence, dataset, remedy);
+        let mut hazard = Hazard::new(kind, confidence, dataset, remedy_for(kind));
         add_trace_to_timeline(&mut hazard, trace);
         if let Some(clocked) = unclear {
             hazard.add_run_note(
@@ -467,5 +499,14 @@ fn add_trace_to_timeline(hazard: &mut Hazard, trace: &[&ClockedStep<'_>]) {
         };
         let (_, name) = step.resource;
         hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {name}"));
+    }
+}
+
+fn remedy_for(kind: HazardKind) -> &'static str {
+    if kind == HazardKind::LockOrder {
+        "take these locks in the same order everywhere"
+    } else {
+        "protect every access with the same lock, and keep holding it between a read and the write \
+         that depends on that read"
     }
 }

@@ -144,40 +144,21 @@ fn with_default_port(host: &str, default_port: &str) -> String {
 /// address and quotes. Later rules also apply the naming conventions of each storage system.
 pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersion) -> CanonicalName {
     let name = if name == "/" { name } else { name.strip_suffix('/').unwrap_or(name) };
-    let without_partition = |namespace, name| CanonicalName {
-        dataset: Dataset { namespace, name },
-        rows: RowSet::default(),
-        partition: String::new(),
-    };
+    if version == RulesVersion::Two {
+        let namespace = canonicalize_namespace_under_rules_2(namespace);
+        let dataset = Dataset { namespace, name: name.replace(QUOTE_CHARACTERS, "") };
+        return CanonicalName { dataset, rows: RowSet::default(), partition: String::new() };
+    }
     // A namespace that is not a URI, such as `bigquery`, has no address to normalize.
     let Some(NamespaceUri { scheme: written_scheme, host, mut path }) = NamespaceUri::parse(namespace) else {
-        return match version {
-            RulesVersion::Two => without_partition(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
-            RulesVersion::Three | RulesVersion::Four => {
-                normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name)
-            }
-        };
+        return normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name);
     };
-
     let (scheme, port, _) = scheme_conventions(&written_scheme);
-    if version == RulesVersion::Two {
-        // Rules 2 have aliases and default ports only for these schemes.
-        let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
-        let (scheme, port) = if is_known { (scheme, port) } else { (&*written_scheme, "") };
-        return without_partition(
-            format!("{scheme}://{}{path}", with_default_port(&host, port)),
-            name.replace(QUOTE_CHARACTERS, ""),
-        );
-    }
 
     let mut name = name.to_owned();
     if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {
-        // For a file store, the whole path belongs in the name. It may start in the namespace, or the name may
-        // be a complete URI that repeats the namespace.
-        name = match name.split_once("://") {
-            Some((_, uri)) => uri[uri.find('/').unwrap_or(uri.len())..].to_owned(),
-            None => format!("{path}/{name}"),
-        };
+        // For a file store, the whole path belongs in the name.
+        name = full_file_path(path, &name);
         path = "";
     }
     // Local files have the namespace `file`, without a host.
@@ -186,6 +167,25 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
     }
     let address = with_default_port(&normalize_host(scheme, &host, port), port);
     normalize_name(format!("{scheme}://{address}{path}"), &name)
+}
+
+/// Resolves the alias of a namespace's scheme and adds its default port, for the four schemes that rules 2 know.
+fn canonicalize_namespace_under_rules_2(namespace: &str) -> String {
+    let Some(NamespaceUri { scheme: written_scheme, host, path }) = NamespaceUri::parse(namespace) else {
+        return namespace.to_owned();
+    };
+    let (scheme, port, _) = scheme_conventions(&written_scheme);
+    let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
+    let (scheme, port) = if is_known { (scheme, port) } else { (&*written_scheme, "") };
+    format!("{scheme}://{}{path}", with_default_port(&host, port))
+}
+
+/// Returns the whole path of a file. Its `name` either continues the path in its namespace, or is a complete
+/// URI that repeats the namespace.
+fn full_file_path(namespace_path: &str, name: &str) -> String {
+    let Some((_, host_and_path)) = name.split_once("://") else { return format!("{namespace_path}/{name}") };
+    let path_start = host_and_path.find('/').unwrap_or(host_and_path.len());
+    host_and_path[path_start..].to_owned()
 }
 
 const QUOTE_CHARACTERS: [char; 2] = ['"', '`'];
@@ -269,29 +269,8 @@ pub fn copy_gauges_to_alternate_names(
     gauges: &mut Vec<Gauge>,
     wanted: &BTreeSet<(Option<&str>, Option<&str>)>,
 ) {
-    fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
-        let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
-        Some((namespace, name))
-    }
-    // Index the wanted spellings by canonical namespace and name. An absent part matches any gauge.
-    let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
-    let namespaces: BTreeSet<&str> =
-        gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
-    for gauge_namespace in namespaces {
-        for &(namespace, name) in wanted {
-            // A name's canonical form depends on its namespace, so one without a namespace is tried in each.
-            let canonical = canonicalize_name(
-                namespace.unwrap_or(gauge_namespace),
-                name.unwrap_or_default(),
-                RulesVersion::Three,
-            )
-            .dataset;
-            if canonical.namespace == gauge_namespace {
-                let canonical_name = name.is_some().then_some(canonical.name);
-                spellings.entry((gauge_namespace, canonical_name)).or_default().push((namespace, name));
-            }
-        }
-    }
+    let namespaces = gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
+    let spellings = index_by_canonical_name(wanted, namespaces);
 
     let mut copies = Vec::new();
     for gauge in gauges.iter() {
@@ -309,4 +288,35 @@ pub fn copy_gauges_to_alternate_names(
         }));
     }
     gauges.append(&mut copies);
+}
+
+/// The namespace and the name of a data set as a policy spells them. An absent part matches any data set.
+type Spelling<'a> = (Option<&'a str>, Option<&'a str>);
+
+/// Returns the namespace and the name of the data set that a gauge describes, if it describes one.
+fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
+    let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
+    Some((namespace, name))
+}
+
+/// Groups the spellings that belong to one of the canonical `namespaces` by that namespace and by their canonical
+/// name, which is `None` for a spelling without a name.
+fn index_by_canonical_name<'a>(
+    wanted: &BTreeSet<Spelling<'a>>,
+    namespaces: BTreeSet<&'a str>,
+) -> BTreeMap<(&'a str, Option<String>), Vec<Spelling<'a>>> {
+    let mut spellings: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for canonical_namespace in namespaces {
+        for &(namespace, name) in wanted {
+            // A name's canonical form depends on its namespace, so one without a namespace is tried in each.
+            let tried_namespace = namespace.unwrap_or(canonical_namespace);
+            let canonical =
+                canonicalize_name(tried_namespace, name.unwrap_or_default(), RulesVersion::Three).dataset;
+            if canonical.namespace == canonical_namespace {
+                let canonical_name = name.is_some().then_some(canonical.name);
+                spellings.entry((canonical_namespace, canonical_name)).or_default().push((namespace, name));
+            }
+        }
+    }
+    spellings
 }

@@ -72,15 +72,15 @@ impl<'a> RunOrder<'a> {
         // The first node is the run itself.
         let is_nested = one.contains(&other[0]) || other.contains(&one[0]);
         is_nested
-            || self.has_dependency_path(&one, &other) != Some(false)
-            || self.has_dependency_path(&other, &one) != Some(false)
+            || self.find_dependency_path(&one, &other) != PathSearch::NotFound
+            || self.find_dependency_path(&other, &one) != PathSearch::NotFound
     }
 
     pub(crate) fn is_before(&self, earlier: &LineageRun, later: &LineageRun) -> bool {
-        self.has_dependency_path(
+        self.find_dependency_path(
             &self.run_and_ancestor_nodes(later.name.key),
             &self.run_and_ancestor_nodes(earlier.name.key),
-        ) == Some(true)
+        ) == PathSearch::Found
     }
 
     pub(crate) const fn is_search_budget_exhausted(&self) -> bool {
@@ -100,19 +100,19 @@ impl<'a> RunOrder<'a> {
         nodes
     }
 
-    /// Returns whether one of `later` depends on one of `earlier`, or `None` if the search budget runs out.
-    fn has_dependency_path(&self, later: &[OrderNode], earlier: &[OrderNode]) -> Option<bool> {
+    /// Searches for a chain of dependencies from one of `later` back to one of `earlier`.
+    fn find_dependency_path(&self, later: &[OrderNode], earlier: &[OrderNode]) -> PathSearch {
         let mut next = later.to_vec();
         let mut seen = BTreeSet::new();
         while let Some(node) = next.pop() {
             for before in self.before.get(&node).into_iter().flatten() {
                 let edges_left = self.edges_left.get();
                 if edges_left == 0 {
-                    return None;
+                    return PathSearch::OutOfBudget;
                 }
                 self.edges_left.set(edges_left - 1);
                 if earlier.contains(before) {
-                    return Some(true);
+                    return PathSearch::Found;
                 }
                 if seen.insert(*before) {
                     match before {
@@ -124,6 +124,15 @@ impl<'a> RunOrder<'a> {
                 }
             }
         }
-        Some(false)
+        PathSearch::NotFound
     }
+}
+
+/// The result of a search for a dependency between two runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PathSearch {
+    Found,
+    NotFound,
+    /// The search stopped early, so a dependency may exist.
+    OutOfBudget,
 }

@@ -117,32 +117,85 @@ pub(crate) fn visit_races(
 ) {
     let order = RunOrder::new(runs);
     for (dataset, accesses) in &mut accesses_by_dataset(runs, &order, flaws) {
-        // RACE-7: an abandoned run may still be running, so it possibly races with any later access. A search
-        // that includes possible races therefore treats its access as never ending.
-        let is_abandoned = |access: &&mut DatasetAccess<'_>| {
-            matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Abandoned)))
-        };
+        let is_written = accesses.iter().any(|access| access.write_kind().is_some());
+        if !is_written {
+            continue;
+        }
+        if runs.uses_rules_3() && names::is_stream(dataset) {
+            // RACE-2: a stream can only be appended to. Rules 2 do not recognize streams.
+            let is_incomplete = false;
+            visit(dataset, &[], is_incomplete);
+            continue;
+        }
         let includes_possible_races = search.least == Possible;
         if includes_possible_races {
-            for access in accesses.iter_mut().filter(is_abandoned) {
-                access.to = OPEN_ACCESS_END_TIME;
-            }
+            keep_abandoned_accesses_open(accesses);
         }
+        let (races, has_skipped_pairs) = find_races_among(accesses, &order, search);
+        let is_incomplete = has_skipped_pairs || order.is_search_budget_exhausted();
+        if is_incomplete {
+            flaws.record(Flaw::TooManyAtOnce, dataset);
+        }
+        visit(dataset, &races, is_incomplete);
+    }
+}
 
-        if accesses.iter().any(|access| access.write_kind().is_some()) {
-            if runs.uses_rules_3() && names::is_stream(dataset) {
-                // RACE-2: a stream can only be appended to. Rules 2 do not recognize streams.
-                let is_incomplete = false;
-                visit(dataset, &[], is_incomplete);
-                continue;
-            }
-            let (races, is_incomplete) = find_races_among(accesses, &order, search);
-            let is_incomplete = is_incomplete || order.is_search_budget_exhausted();
-            if is_incomplete {
-                flaws.record(Flaw::TooManyAtOnce, dataset);
-            }
-            visit(dataset, &races, is_incomplete);
+/// Treats the access of each abandoned run as never ending. Such a run may still be running, so it possibly
+/// races with any later access (RACE-7).
+fn keep_abandoned_accesses_open(accesses: &mut [DatasetAccess<'_>]) {
+    for access in accesses {
+        if let Some((_, RunEnding::Abandoned)) = access.run.end_time_and_outcome() {
+            access.to = OPEN_ACCESS_END_TIME;
         }
+    }
+}
+
+/// A group of accesses with its own limit, so that reads and plain appends cannot displace the other writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AccessClass {
+    Read,
+    /// An append that does not depend on an earlier read or delete.
+    PlainAppend,
+    OtherWrite,
+}
+
+impl AccessClass {
+    fn of(access: &DatasetAccess<'_>) -> Self {
+        match access.write_kind() {
+            None => Self::Read,
+            Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => {
+                Self::PlainAppend
+            }
+            Some(_) => Self::OtherWrite,
+        }
+    }
+
+    /// Returns `false` for two reads and for two plain appends, which never race.
+    fn can_race_with(self, other: Self) -> bool {
+        self != other || self == Self::OtherWrite
+    }
+}
+
+/// The accesses of one class that may still overlap the next access, oldest first.
+struct OngoingAccesses<'a> {
+    class: AccessClass,
+    accesses: Vec<&'a DatasetAccess<'a>>,
+    /// Whether an access was dropped before it had ended.
+    has_overflowed: bool,
+}
+
+impl<'a> OngoingAccesses<'a> {
+    const fn new(class: AccessClass) -> Self {
+        Self { class, accesses: Vec::new(), has_overflowed: false }
+    }
+
+    /// Adds an access. Drops the oldest one if the list is full, which bounds the work per access.
+    fn push(&mut self, access: &'a DatasetAccess<'a>) {
+        if self.accesses.len() == MAX_COMPARED_ACCESSES {
+            self.accesses.remove(0);
+            self.has_overflowed = true;
+        }
+        self.accesses.push(access);
     }
 }
 
@@ -152,34 +205,23 @@ fn find_races_among<'a>(
     order: &RunOrder<'_>,
     search: RaceSearchOptions,
 ) -> (Vec<Race<'a>>, bool) {
-    // Keep separate lists for readers, plain appends and all other writers, so that the first two cannot
-    // displace the third.
-    const READERS: usize = 0;
-    const APPENDERS: usize = 1;
-    const OTHER_WRITERS: usize = 2;
-    // For each of these classes, the accesses that may still overlap the next one.
-    let mut running: [Vec<&DatasetAccess<'_>>; 3] = Default::default();
+    let mut ongoing_by_class =
+        [AccessClass::Read, AccessClass::PlainAppend, AccessClass::OtherWrite].map(OngoingAccesses::new);
     let mut last_writer_by_read_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
     let mut races = Vec::new();
     let mut is_incomplete = false;
-    // Whether a class has dropped an access that was still running.
-    let mut has_overflowed = [false; 3];
     for access in accesses {
-        let own_class = match access.write_kind() {
-            None => READERS,
-            Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => APPENDERS,
-            Some(_) => OTHER_WRITERS,
-        };
-        let race =
-            |other| Race::from_accesses(other, access, search).filter(|race| race.confidence >= search.least);
-        let is_unordered = |race: &Race<'_>| !order.rules_out_race(race.sides[0].access.run, access.run);
-        for (class, others) in running.iter_mut().enumerate() {
-            others.retain(|other| other.to > access.earliest_start());
-            // Two readers never race, and neither do two plain appends.
-            if class != own_class || own_class == OTHER_WRITERS {
-                let mut harmful = others.iter().rev().copied().filter_map(race).filter(is_unordered);
-                races.extend(harmful.by_ref().take(MAX_RACES_PER_ACCESS));
-                is_incomplete |= has_overflowed[class] || harmful.next().is_some();
+        let class = AccessClass::of(access);
+        let race_with = |earlier| find_race(earlier, access, order, search);
+        for ongoing in &mut ongoing_by_class {
+            ongoing.accesses.retain(|earlier| earlier.to > access.earliest_start());
+            if class.can_race_with(ongoing.class) {
+                let mut found = ongoing.accesses.iter().rev().copied().filter_map(race_with);
+                races.extend(found.by_ref().take(MAX_RACES_PER_ACCESS));
+                is_incomplete |= ongoing.has_overflowed || found.next().is_some();
+            }
+            if ongoing.class == class {
+                ongoing.push(access);
             }
         }
         // RACE-6: a writer that started from the same version races even if it has already ended.
@@ -188,16 +230,25 @@ fn find_races_among<'a>(
             && let Some(previous) = last_writer_by_read_version.insert(version, access)
             && previous.to <= access.earliest_start()
         {
-            races.extend(race(previous).filter(is_unordered));
+            races.extend(race_with(previous));
         }
-        // Bound the work per access by dropping the oldest one.
-        if running[own_class].len() == MAX_COMPARED_ACCESSES {
-            running[own_class].remove(0);
-            has_overflowed[own_class] = true;
-        }
-        running[own_class].push(access);
     }
     (races, is_incomplete)
+}
+
+/// Returns the race between two accesses, if it is certain enough for `search` and the task graph does not order
+/// their runs.
+fn find_race<'a>(
+    earlier: &'a DatasetAccess<'a>,
+    later: &'a DatasetAccess<'a>,
+    order: &RunOrder<'_>,
+    search: RaceSearchOptions,
+) -> Option<Race<'a>> {
+    let race = Race::from_accesses(earlier, later, search)?;
+    if race.confidence < search.least || order.rules_out_race(earlier.run, later.run) {
+        return None;
+    }
+    Some(race)
 }
 
 fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
@@ -208,45 +259,56 @@ fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
 /// Returns the hazard that two accesses cause if they overlap in time, or `None` if they cannot conflict (RACE-2
 /// to RACE-5). The confidence is `Observed` if the overlap is known to be harmful, and otherwise `Possible`.
 fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKind, Confidence)> {
-    use WriteKind::{Append, Replace, Unknown};
-    let a = one.table_effect();
-    let b = other.table_effect();
-    let observed_if = |is_harmful| if is_harmful { Observed } else { Possible };
-    match (&a.write, &b.write) {
+    match (&one.table_effect().write, &other.table_effect().write) {
         (None, None) => None,
-        // Swap the sides, so that the only writer comes first.
-        (None, Some(_)) => classify_conflict(other, one),
-        (Some((how, written_rows)), None) => {
-            if written_rows.is_disjoint(b.read.as_ref()?) {
-                return None;
-            }
-            // RACE-5: a reader sees a half-written table only between steps, and not if it reads a fixed
-            // version.
-            let has_steps = (a.is_stepwise || matches!(how, Replace | Unknown)) && !a.is_atomic;
-            let confidence = observed_if(has_steps && other.access.read_version.is_none());
-            Some((HazardKind::ReadWhileWritten, confidence))
-        }
-        (Some((how_a, rows_a)), Some((how_b, rows_b))) => {
-            // RACE-2: writers do not conflict if their rows differ, or if both hold a lock.
-            if rows_a.is_disjoint(rows_b) || (a.is_locked && b.is_locked) {
-                return None;
-            }
-            let has_unlocked_read = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
-            let is_any_read_unlocked = has_unlocked_read(a) || has_unlocked_read(b);
-            if *how_a == Append && *how_b == Append {
-                // RACE-4: two appends are harmful only if both add rows that they found missing.
-                let confidence = observed_if(has_unlocked_read(a) && has_unlocked_read(b));
-                return is_any_read_unlocked.then_some((HazardKind::TwoWriters, confidence));
-            }
-            // RACE-3: a writer that read the table first overwrites the other writer's change.
-            if is_any_read_unlocked && *how_a != Append && *how_b != Append {
-                return Some((HazardKind::LostUpdate, Observed));
-            }
-            // RACE-4: the database orders in-place changes, so only a replacement is known to be harmful.
-            let replaces = |how, effect: &TableEffect| matches!(how, Replace | Unknown) && !effect.is_locked;
-            Some((HazardKind::TwoWriters, observed_if(replaces(*how_a, a) || replaces(*how_b, b))))
-        }
+        (Some(_), None) => classify_write_and_read(one, other),
+        (None, Some(_)) => classify_write_and_read(other, one),
+        (Some(_), Some(_)) => classify_two_writes(one.table_effect(), other.table_effect()),
     }
+}
+
+/// Returns the hazard of a read that overlaps a write, or `None` if their rows differ.
+fn classify_write_and_read(writer: RaceSide<'_>, reader: RaceSide<'_>) -> Option<(HazardKind, Confidence)> {
+    let effect = writer.table_effect();
+    let (how, written_rows) = effect.write.as_ref()?;
+    if written_rows.is_disjoint(reader.table_effect().read.as_ref()?) {
+        return None;
+    }
+    // RACE-5: a reader sees a half-written table only between steps outside a transaction, and not if it reads
+    // a fixed version.
+    let has_steps = effect.is_stepwise || matches!(how, WriteKind::Replace | WriteKind::Unknown);
+    let reads_fixed_version = reader.access.read_version.is_some();
+    Some((HazardKind::ReadWhileWritten, observed_if(has_steps && !effect.is_atomic && !reads_fixed_version)))
+}
+
+/// Returns the hazard of two overlapping writes, or `None` if they cannot conflict.
+fn classify_two_writes(a: &TableEffect, b: &TableEffect) -> Option<(HazardKind, Confidence)> {
+    use WriteKind::{Append, Replace, Unknown};
+    let (how_a, rows_a) = a.write.as_ref()?;
+    let (how_b, rows_b) = b.write.as_ref()?;
+    // RACE-2: writers do not conflict if their rows differ, or if both hold a lock.
+    if rows_a.is_disjoint(rows_b) || (a.is_locked && b.is_locked) {
+        return None;
+    }
+    let has_unlocked_read = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
+    let is_any_read_unlocked = has_unlocked_read(a) || has_unlocked_read(b);
+    if *how_a == Append && *how_b == Append {
+        // RACE-4: two appends are harmful only if both add rows that they found missing.
+        let confidence = observed_if(has_unlocked_read(a) && has_unlocked_read(b));
+        return is_any_read_unlocked.then_some((HazardKind::TwoWriters, confidence));
+    }
+    // RACE-3: a writer that read the table first overwrites the other writer's change.
+    let neither_appends = *how_a != Append && *how_b != Append;
+    if is_any_read_unlocked && neither_appends {
+        return Some((HazardKind::LostUpdate, Observed));
+    }
+    // RACE-4: the database orders in-place changes, so only a replacement is known to be harmful.
+    let replaces = |how, effect: &TableEffect| matches!(how, Replace | Unknown) && !effect.is_locked;
+    Some((HazardKind::TwoWriters, observed_if(replaces(*how_a, a) || replaces(*how_b, b))))
+}
+
+const fn observed_if(is_known_to_be_harmful: bool) -> Confidence {
+    if is_known_to_be_harmful { Observed } else { Possible }
 }
 
 impl<'a> Race<'a> {

@@ -108,7 +108,8 @@ impl LineageRun {
         may_still_report && self.observed_range().is_some() && self.timestamp_problem().is_none()
     }
 
-    /// Returns the data quality problem that makes the run's timestamps unusable, if any.
+    /// Returns the data quality problem that makes the run's timestamps unusable, if any. Of several
+    /// problems, the most specific is returned, so a wrong clock comes last.
     pub(crate) fn timestamp_problem(&self) -> Option<Flaw> {
         match self.exclusion {
             // One of the run's events was rejected.
@@ -120,19 +121,32 @@ impl LineageRun {
         if self.has_two_jobs {
             return Some(Flaw::ReusedRunId);
         }
-        if let Some((first_start, last_start)) = self.starts
-            && let Some((first_end, last_end)) = self.ends
-        {
-            if last_end < first_start {
-                return Some(Flaw::EndBeforeStart);
-            }
-            let restarts_after_end = last_start > first_end.plus(WORKFLOW_END_GRACE);
-            if restarts_after_end {
-                return Some(Flaw::ReusedRunId);
-            }
+        if let Some(flaw) = self.start_and_end_conflict() {
+            return Some(flaw);
         }
         let has_wrong_time = self.exclusion != ExclusionReason::None || self.is_outside_workflow;
         has_wrong_time.then_some(Flaw::ClockOff)
+    }
+
+    /// Returns the flaw of a run that ended before it started, or started again long after it had ended.
+    fn start_and_end_conflict(&self) -> Option<Flaw> {
+        let (first_start, last_start) = self.starts?;
+        let (first_end, last_end) = self.ends?;
+        if last_end < first_start {
+            return Some(Flaw::EndBeforeStart);
+        }
+        let restarts_after_end = last_start > first_end.plus(WORKFLOW_END_GRACE);
+        restarts_after_end.then_some(Flaw::ReusedRunId)
+    }
+
+    /// Returns the flaw of a run that was seen running but lacks its start event, or `is_over` and lacks its
+    /// end event.
+    fn missing_event(&self, is_over: bool) -> Option<Flaw> {
+        self.observed_range()?;
+        if self.starts.is_none() {
+            return Some(Flaw::NoStart);
+        }
+        (is_over && self.ends.is_none()).then_some(Flaw::NoEnd)
     }
 
     fn attempt(&self) -> Option<u64> {
@@ -327,13 +341,7 @@ impl Runs {
 
         // The run reported no end. It is presumed to have ended when it was retried, when an enclosing run
         // ended, or at an end that was inferred earlier, whichever comes first.
-        let after_last_event = last.plus(Millis::new(1));
-        let next_start =
-            attempts.get(&task_instance).and_then(|starts| starts.range(after_last_event..).next());
-        // Another run with the same attempt number is not a retry.
-        let by_retry = next_start
-            .filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt())
-            .map(|(at, _)| (*at, RunEnding::Retried));
+        let by_retry = attempts.get(&task_instance).and_then(|starts| end_by_retry(run, last, starts));
         // An abandoned job may still be running, whereas an orphaned task has ended with its workflow.
         let by_ancestor = if may_outlive {
             let ended = workflow_end.into_iter().chain(self.first_ancestor_failure(run)).min();
@@ -376,14 +384,11 @@ impl Runs {
         for run in self.all() {
             let RunMetadata { script, mentions, .. } = &run.facts;
             let is_over = now.is_none_or(|now| !run.is_open(now));
-            let no_start = (run.starts.is_none() && run.observed_range().is_some()).then_some(Flaw::NoStart);
-            let no_end =
-                (run.ends.is_none() && run.observed_range().is_some() && is_over).then_some(Flaw::NoEnd);
             // A statement's outputs are reported by its parent run.
             let lacks_outputs = is_over
                 && statements::statement_parent(self, run).is_none()
                 && mentions.iter().all(|mention| mention.write.is_none());
-            if let Some(flaw) = run.timestamp_problem().or(no_start).or(no_end) {
+            if let Some(flaw) = run.timestamp_problem().or_else(|| run.missing_event(is_over)) {
                 flaws.record(flaw, &run.name);
             }
             let Some(script) = script else { continue };
@@ -394,4 +399,16 @@ impl Runs {
             }
         }
     }
+}
+
+/// Returns the start of the attempt that replaced `run`, as that run's end. `last` is when the run was last seen,
+/// and `starts` has the attempt number for each start of its task.
+fn end_by_retry(
+    run: &LineageRun,
+    last: UnixMillis,
+    starts: &BTreeMap<UnixMillis, Option<u64>>,
+) -> Option<(UnixMillis, RunEnding)> {
+    let (next_start, next_attempt) = starts.range(last.plus(Millis::new(1))..).next()?;
+    let is_same_attempt = next_attempt.is_some() && *next_attempt == run.attempt();
+    if is_same_attempt { None } else { Some((*next_start, RunEnding::Retried)) }
 }

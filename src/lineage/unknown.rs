@@ -56,14 +56,17 @@ impl<'a> UncertaintyCheck<'a> {
                 !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_INCOMPLETE_DURATION;
             return is_updated || may_be_running;
         }
-        // The run's change may have started in an upstream task. The runs that overlapped that task are only
-        // retained if the workflow is valid.
-        let lacks_workflow = || {
-            run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
-                && self.runs.parent(run).is_some_and(|workflow| workflow.timestamp_problem().is_some())
-        };
+        let has_new_activity = is_updated && run.observed_range().is_some();
         let may_overlap_evicted_runs = run.start_time().is_none_or(|start| start < self.forgotten_until);
-        is_updated && run.observed_range().is_some() && (may_overlap_evicted_runs || lacks_workflow())
+        has_new_activity && (may_overlap_evicted_runs || self.may_lack_upstream_overlaps(run))
+    }
+
+    /// Returns whether `run` has upstream tasks in a workflow that is excluded. Its change may have started in
+    /// one of them, and the runs that overlapped that task are retained only for a valid workflow.
+    fn may_lack_upstream_overlaps(&self, run: &LineageRun) -> bool {
+        let has_upstream_tasks = run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty());
+        has_upstream_tasks
+            && self.runs.parent(run).is_some_and(|workflow| workflow.timestamp_problem().is_some())
     }
 
     /// Returns the data sets on which a current run may overlap a run that is excluded from detection.

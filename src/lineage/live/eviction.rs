@@ -23,27 +23,16 @@ impl Tracker {
         let now = self.now;
         self.evict_steps();
 
-        // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
-        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
-        let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
-        let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
-
+        let needed_from = self.start_of_needed_period();
         self.evict_links();
 
-        // A SQL statement is needed for as long as the run that it belongs to, so it takes the later of their
-        // times.
-        let activity_times = self.runs.iter().map(|(key, run)| {
-            let own = last_activity(run);
-            let parent = statements::statement_parent(&self.runs, run);
-            (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
-        });
         let retained_runs = self.runs_to_retain(needed_from);
         let mut open_budget = RetentionBudget::default();
         let mut ended_budget = RetentionBudget::default();
         let mut kept = 0;
         let mut dropped = 0;
         // Visit the newest runs first, so that the oldest ones exceed the budgets.
-        for (at, key) in activity_times.collect::<BTreeSet<_>>().into_iter().rev() {
+        for (at, key) in self.runs_by_last_activity().into_iter().rev() {
             let run = self.runs.get(&key).expect("each key is removed at most once");
             let is_recent = now.since(at) < MAX_IDLE_TIME;
             if run.is_open(now) {
@@ -67,6 +56,25 @@ impl Tracker {
             self.runs.remove(&key);
         }
         (kept, dropped)
+    }
+
+    /// Returns the time from which ended runs must be kept. A run may name its outputs only when it ends, so
+    /// this is no later than the start of any current run.
+    fn start_of_needed_period(&self) -> UnixMillis {
+        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
+        let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
+        starts.fold(self.now.minus(retention), UnixMillis::min)
+    }
+
+    /// Returns the time of each run's last activity, with its key. A SQL statement is needed for as long as the
+    /// run that it belongs to, so it takes the later of their times.
+    fn runs_by_last_activity(&self) -> BTreeSet<(UnixMillis, NameHash)> {
+        let activity_times = self.runs.iter().map(|(key, run)| {
+            let own = last_activity(run);
+            let parent = statements::statement_parent(&self.runs, run);
+            (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
+        });
+        activity_times.collect()
     }
 
     /// Keeps only the newest steps that are within the delivery delay and fit their budget.

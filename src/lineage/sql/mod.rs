@@ -9,8 +9,8 @@ mod tokens;
 use borsh::{BorshDeserialize, BorshSerialize};
 use sqlparser::{
     ast::{
-        AssignmentTarget, CopySource, FromTable, Insert, LockTableMode, MergeAction, ObjectName, OnConflict,
-        OnConflictAction, OnInsert, Query, SetExpr, Statement, TableObject, Update,
+        AssignmentTarget, CopySource, Delete, FromTable, Insert, LockTableMode, Merge, MergeAction,
+        ObjectName, OnConflict, OnConflictAction, OnInsert, Query, SetExpr, Statement, TableObject, Update,
     },
     dialect::{Dialect, GenericDialect, dialect_from_str},
     keywords::Keyword,
@@ -168,28 +168,14 @@ impl SqlEffects {
                 return Self::default();
             }
             for (name, effect) in &script.tables {
-                let Some(table) = tables.iter_mut().find(|table| may_be_same_table(&table.name, name)) else {
-                    tables.push(TableState {
+                match tables.iter_mut().find(|table| may_be_same_table(&table.name, name)) {
+                    Some(table) => table.add_later_script(effect),
+                    None => tables.push(TableState {
                         name: name.clone(),
                         effect: effect.clone(),
                         read: effect.read.clone(),
                         transaction: None,
-                    });
-                    continue;
-                };
-                // `table.read` collects the rows that any script has read so far.
-                if let Some(rows) = effect.read.clone() {
-                    table.read = Some(match table.read.take() {
-                        Some(earlier) => earlier.union(rows),
-                        None => rows,
-                    });
-                }
-                if let Some((how, rows)) = effect.write.clone() {
-                    // The effect lists only the reads that precede the last write.
-                    table.effect.read.clone_from(&table.read);
-                    table.effect.is_atomic = false;
-                    table.effect.is_stepwise |= effect.is_stepwise;
-                    table.effect.add_write(how, rows);
+                    }),
                 }
             }
         }
@@ -238,6 +224,24 @@ struct TableState {
 }
 
 impl TableState {
+    /// Adds the effect of a later script on this table. No transaction spans the two scripts.
+    fn add_later_script(&mut self, effect: &TableEffect) {
+        // `self.read` collects the rows that any script has read so far.
+        if let Some(rows) = effect.read.clone() {
+            self.read = Some(match self.read.take() {
+                Some(earlier) => earlier.union(rows),
+                None => rows,
+            });
+        }
+        if let Some((how, rows)) = effect.write.clone() {
+            // The effect lists only the reads that precede the last write.
+            self.effect.read.clone_from(&self.read);
+            self.effect.is_atomic = false;
+            self.effect.is_stepwise |= effect.is_stepwise;
+            self.effect.add_write(how, rows);
+        }
+    }
+
     /// Returns the table's name and final effect.
     fn finish(mut self) -> (Vec<NameHash>, TableEffect) {
         // Each write has already recorded the reads before it.
@@ -274,9 +278,17 @@ impl StatementAnalyzer {
             matches!(token, Token::Word(word)
                 if word.keyword == K::SERIALIZABLE || word.value.eq_ignore_ascii_case("pg_advisory_xact_lock"))
         });
+        self.record_reads(&statement, tokens)?;
+        self.record_writes(&statement)
+    }
+
+    /// Records a read of each table in the `FROM` clauses of a statement, which was parsed from `tokens`.
+    /// Returns `None` if a read cannot be recorded.
+    fn record_reads(&mut self, statement: &Statement, tokens: &[Token]) -> Option<()> {
+        use Keyword as K;
         let is_for_update =
             tokens.windows(2).any(|pair| keyword(&pair[0]) == K::FOR && keyword(&pair[1]) == K::UPDATE);
-        let query = match &statement {
+        let query = match statement {
             Statement::Query(query) => Some(query),
             Statement::Insert(insert) => insert.source.as_ref(),
             Statement::CreateTable(create) => create.query.as_ref(),
@@ -291,7 +303,7 @@ impl StatementAnalyzer {
             };
             self.record_table_read(name, rows, is_for_update)?;
         }
-        self.record_writes(&statement)
+        Some(())
     }
 
     /// Records a statement's writes, table locks and transaction boundaries. Returns `None` if its effect
@@ -301,22 +313,8 @@ impl StatementAnalyzer {
             Statement::Query(query) => self.record_query_writes(query)?,
             Statement::Insert(insert) => self.record_insert(insert)?,
             Statement::Update(update) => self.record_update(update)?,
-            Statement::Delete(delete) => {
-                let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
-                let has_others = from.len() > 1 || delete.using.is_some();
-                let (name, rows) = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
-                self.record_table_write(WriteKind::Delete, name, rows)?;
-            }
-            Statement::Merge(merge) => {
-                let has_other_tables = true; // The source of the merge.
-                let (name, rows) = matching_rows(&merge.table, has_other_tables, Some(&merge.on))?;
-                // Two concurrent merges may both find that a row is missing.
-                if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
-                    let locks = false;
-                    self.record_table_read(name.clone(), rows.clone(), locks)?;
-                }
-                self.record_table_write(WriteKind::Change, name, rows)?;
-            }
+            Statement::Delete(delete) => self.record_delete(delete)?,
+            Statement::Merge(merge) => self.record_merge(merge)?,
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
                     let locks = true; // `TRUNCATE` takes an exclusive lock.
@@ -365,6 +363,25 @@ impl StatementAnalyzer {
             _ => {}
         }
         Some(())
+    }
+
+    fn record_delete(&mut self, delete: &Delete) -> Option<()> {
+        let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
+        let has_other_tables = from.len() > 1 || delete.using.is_some();
+        let (name, rows) = selected_rows(from.first()?, has_other_tables, delete.selection.as_ref())?;
+        self.record_table_write(WriteKind::Delete, name, rows)
+    }
+
+    /// Records a `MERGE` as a change of its matching rows. One that may insert also counts as a read, because
+    /// two concurrent merges may both find that a row is missing.
+    fn record_merge(&mut self, merge: &Merge) -> Option<()> {
+        let has_other_tables = true; // The source of the merge.
+        let (name, rows) = matching_rows(&merge.table, has_other_tables, Some(&merge.on))?;
+        if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
+            let locks = false;
+            self.record_table_read(name.clone(), rows.clone(), locks)?;
+        }
+        self.record_table_write(WriteKind::Change, name, rows)
     }
 
     /// Records the writes in a query. A `WITH` clause may precede a write, and may contain writes itself.

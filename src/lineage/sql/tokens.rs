@@ -145,23 +145,14 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let mut depth = 0_usize;
     let null = || Token::make_keyword("NULL");
     while let [token, after @ ..] = rest {
-        let next = after.first();
-        if *token == Token::LParen
-            && next.is_some_and(|next| [Keyword::SELECT, Keyword::WITH].contains(&keyword(next)))
-        {
+        if starts_with_subquery(rest) {
             // Replace the subquery with `(SELECT NULL)`.
             kept.extend([Token::LParen, Token::make_keyword("SELECT"), null(), Token::RParen]);
             rest = skip_parenthesized_group(rest)?;
-        } else if is_long
-            && [Keyword::VALUES, Keyword::IN].contains(&keyword(token))
-            && next == Some(&Token::LParen)
-        {
-            // Replace the list with `(NULL)`, and drop any further rows of `VALUES`.
+        } else if is_long && starts_with_value_list(rest) {
+            // Replace the list with `(NULL)`.
             kept.extend([token.clone(), Token::LParen, null(), Token::RParen]);
-            rest = skip_parenthesized_group(after)?;
-            while keyword(token) == Keyword::VALUES && matches!(rest, [Token::Comma, Token::LParen, ..]) {
-                rest = skip_parenthesized_group(&rest[1..])?;
-            }
+            rest = skip_value_list(token, after)?;
         } else {
             if *token == Token::LParen {
                 depth += 1;
@@ -176,6 +167,24 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
         }
     }
     are_joins_within_limits(&kept).then_some(kept)
+}
+
+fn starts_with_subquery(tokens: &[Token]) -> bool {
+    matches!(tokens, [Token::LParen, first, ..] if [Keyword::SELECT, Keyword::WITH].contains(&keyword(first)))
+}
+
+fn starts_with_value_list(tokens: &[Token]) -> bool {
+    matches!(tokens, [word, Token::LParen, ..] if [Keyword::VALUES, Keyword::IN].contains(&keyword(word)))
+}
+
+/// Skips the parenthesized `list` after the keyword `word`, and for `VALUES` all further rows too. Returns the
+/// remaining tokens, or `None` if a parenthesis is not closed.
+fn skip_value_list<'a>(word: &Token, list: &'a [Token]) -> Option<&'a [Token]> {
+    let mut rest = skip_parenthesized_group(list)?;
+    while keyword(word) == Keyword::VALUES && matches!(rest, [Token::Comma, Token::LParen, ..]) {
+        rest = skip_parenthesized_group(&rest[1..])?;
+    }
+    Some(rest)
 }
 
 /// Returns whether the number and nesting of joins are within the limits. A join is nested if it starts
