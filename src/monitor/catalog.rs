@@ -159,12 +159,19 @@ impl Catalog {
             // A window that states no unit or interval keeps the earlier one.
             let unit = unit.or(metric.time_unit);
             set_versioned(&mut self.version, &mut metric.time_unit, unit);
-            let Some(longest) = longest else { continue };
-            // Round to the nearest number of windows, or jitter would change the catalog in every window.
-            let windows = (longest.as_millis() + window.as_millis() / 2) / window.as_millis();
-            let interval = window.times(windows.max(1));
-            set_versioned(&mut self.version, &mut metric.export_interval, interval);
+            if let Some(longest) = longest {
+                set_versioned(
+                    &mut self.version,
+                    &mut metric.export_interval,
+                    round_to_windows(longest, window),
+                );
+            }
         }
+        self.mark_missing_metrics(now);
+    }
+
+    /// Updates for each periodic metric whether the window that ends at `now` lacks it.
+    fn mark_missing_metrics(&mut self, now: UnixMillis) {
         let metrics = self.sources.values_mut().flat_map(|source| source.metrics.values_mut());
         for metric in metrics.filter(|metric| metric.is_periodic) {
             let is_missing = metric.last_reported != now;
@@ -439,6 +446,25 @@ pub enum MissingValueDiagnosis {
     Unusable(String),
 }
 
+/// Rounds an export interval to the nearest number of windows, but at least one. Jitter would otherwise change
+/// the catalog in every window.
+fn round_to_windows(interval: Millis, window: Millis) -> Millis {
+    let windows = (interval.as_millis() + window.as_millis() / 2) / window.as_millis();
+    window.times(windows.max(1))
+}
+
+/// Names the bucket bounds on both sides of `threshold`. Returns `None` if there are no bounds.
+fn describe_nearest_bounds(bounds: &[Quantity], threshold: Quantity) -> Option<String> {
+    let lower = bounds.iter().rfind(|bound| **bound < threshold);
+    let upper = bounds.iter().find(|bound| **bound >= threshold);
+    match (lower, upper) {
+        (Some(lower), Some(upper)) => Some(format!("the nearest bounds are {lower} and {upper}")),
+        (Some(last), None) => Some(format!("the last bound is {last}")),
+        (None, Some(first)) => Some(format!("the first bound is {first}")),
+        (None, None) => None,
+    }
+}
+
 /// Explains why buckets with these bounds cannot show whether a quantile crosses a policy's threshold, and
 /// suggests the nearest bounds. Returns `None` if there is no such problem.
 #[must_use]
@@ -455,14 +481,7 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
     let thresholds_by_policy_key = [(enter_key, enter), ("until", leave)];
     let (key, threshold) =
         thresholds_by_policy_key.into_iter().find(|(_, threshold)| !is_exact(threshold))?;
-    let lower = bounds.iter().rfind(|bound| **bound < threshold);
-    let upper = bounds.iter().find(|bound| **bound >= threshold);
-    let nearest = match (lower, upper) {
-        (Some(lower), Some(upper)) => format!("the nearest bounds are {lower} and {upper}"),
-        (Some(last), None) => format!("the last bound is {last}"),
-        (None, Some(first)) => format!("the first bound is {first}"),
-        (None, None) => return None,
-    };
+    let nearest = describe_nearest_bounds(&bounds, threshold)?;
     let advice = if rules.quantiles_are_intervals() {
         "set the threshold to a bucket bound, or add a bound in the exporter".to_owned()
     } else {

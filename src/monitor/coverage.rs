@@ -135,11 +135,7 @@ impl CoverageTracker {
     }
 
     /// Closes a window. Returns the data losses that the replica's report on that window must declare, and
-    /// discards them.
-    ///
-    /// `Missed` means that samples were lost. `Unproven`, which a report calls unheard, means only that the
-    /// source's silence proves nothing. `others` are the sources without a dedicated partition, for which
-    /// `has_quota` returns false.
+    /// discards them. `has_quota` returns whether a source has a dedicated partition.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,
@@ -156,19 +152,7 @@ impl CoverageTracker {
         for (scope, losses) in &self.losses {
             for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, window_end)) {
                 let Some(mark) = loss.report_marker(self.rules) else { continue };
-                match (scope, mark) {
-                    // The report's body lists these series, so the source as a whole is not marked.
-                    (LossScope::PartOf(_), _) => {}
-                    (LossScope::All, _) => unseen.anything = true,
-                    (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
-                        unseen.sources.insert(source.clone());
-                    }
-                    (LossScope::Source(_) | LossScope::Others, LossMarker::Missed) => unseen.others = true,
-                    (LossScope::Source(source), LossMarker::Unproven) => {
-                        unseen.unheard.insert(source.clone());
-                    }
-                    (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
-                }
+                mark_unseen(&mut unseen, scope, mark, &has_quota);
                 // The status shows one cause per source: the most specific, which sorts last.
                 if let LossScope::Source(source) | LossScope::PartOf(source) = scope {
                     let cause = causes.entry(source.clone()).or_insert(*loss);
@@ -235,5 +219,31 @@ impl CoverageTracker {
             streak.last == window || is_repeated
         };
         self.streaks.get(source).filter(is_shown).map(|streak| streak.incomplete.clone())
+    }
+}
+
+/// Adds a loss in `scope` to the sources that a report declares.
+///
+/// `Missed` means that samples were lost. `Unproven`, which a report calls unheard, means only that the source's
+/// silence proves nothing. `others` are the sources without a dedicated partition, for which `has_quota` returns
+/// false.
+fn mark_unseen(
+    unseen: &mut UnseenSources,
+    scope: &LossScope,
+    mark: LossMarker,
+    has_quota: impl Fn(&SourceId) -> bool,
+) {
+    match (scope, mark) {
+        // The report's body lists these series, so the source as a whole is not marked.
+        (LossScope::PartOf(_), _) => {}
+        (LossScope::All, _) => unseen.anything = true,
+        (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
+            unseen.sources.insert(source.clone());
+        }
+        (LossScope::Source(_) | LossScope::Others, LossMarker::Missed) => unseen.others = true,
+        (LossScope::Source(source), LossMarker::Unproven) => {
+            unseen.unheard.insert(source.clone());
+        }
+        (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
     }
 }

@@ -80,6 +80,34 @@ struct Route {
 }
 
 impl Route {
+    /// Records that the source used this route at the time `used`. Returns whether the change must be saved.
+    fn record_use(&mut self, used: UnixMillis, now: UnixMillis) -> bool {
+        let is_new_route = self.last == UnixMillis::ZERO;
+        if is_new_route {
+            self.first = used;
+        }
+        // A newer timestamp alone is saved only once per `SAVE_INTERVAL_MS`.
+        let is_save_due = used.as_millis() / SAVE_INTERVAL_MS > self.last.as_millis() / SAVE_INTERVAL_MS;
+        self.last = self.last.max(used);
+        self.seen = now;
+        is_new_route || is_save_due
+    }
+
+    /// Stores when the source first used the other route `name`, which later shows whether that route has
+    /// replaced this one. Returns whether anything changed.
+    fn record_use_of_other(&mut self, name: &str, used: UnixMillis) -> bool {
+        let is_new = used <= self.first.plus(MAX_ROUTE_OVERLAP);
+        let is_alive = used <= self.seen.plus(IN_FLIGHT_GRACE_PERIOD);
+        if is_new && is_alive {
+            return false; // The source is still moving from the other route to this one.
+        }
+        if self.others.contains_key(name) || self.others.len() >= MAX_ROUTES {
+            return false;
+        }
+        self.others.insert(name.to_owned(), used);
+        true
+    }
+
     /// Returns whether the source had moved from this route to `other` by the time `start`.
     fn is_replaced_by(&self, name: &str, other: &Self, start: UnixMillis) -> bool {
         // The source started on `other` at about the time that it stopped using this route.
@@ -276,20 +304,10 @@ impl Origins {
         let has_space = routes.len() < MAX_ROUTES || name == DIRECT_ROUTE_NAME || routes.contains_key(name);
         let name = if has_space { name } else { UNKNOWN_RELAY_NAME };
 
-        // Record in each other relay's route when the source began to use this one. That shows later whether
-        // this route has replaced the relay.
         for (relay_name, relay) in routes.iter_mut() {
-            if relay_name == name || relay_name == DIRECT_ROUTE_NAME {
-                continue;
-            }
-            // While the source is moving to that relay, it may still use this route.
-            let is_relay_new = used <= relay.first.plus(MAX_ROUTE_OVERLAP);
-            let is_relay_alive = used <= relay.seen.plus(IN_FLIGHT_GRACE_PERIOD);
-            let is_handover = is_relay_new && is_relay_alive;
-            let other_routes = &mut relay.others;
-            if !is_handover && !other_routes.contains_key(name) && other_routes.len() < MAX_ROUTES {
-                other_routes.insert(name.to_owned(), used);
-                self.is_unsaved = true;
+            let is_other_relay = relay_name != name && relay_name != DIRECT_ROUTE_NAME;
+            if is_other_relay {
+                self.is_unsaved |= relay.record_use_of_other(name, used);
             }
         }
         // Look it up first, so that a known route costs no allocation.
@@ -297,15 +315,7 @@ impl Origins {
             Some(route) => route,
             None => routes.entry(name.to_owned()).or_default(),
         };
-        let is_new_route = route.last == UnixMillis::ZERO;
-        if is_new_route {
-            route.first = used;
-            self.is_unsaved = true;
-        }
-        // A newer timestamp alone is saved only once per `SAVE_INTERVAL_MS`.
-        self.is_unsaved |= used.as_millis() / SAVE_INTERVAL_MS > route.last.as_millis() / SAVE_INTERVAL_MS;
-        route.last = route.last.max(used);
-        route.seen = now;
+        self.is_unsaved |= route.record_use(used, now);
     }
 
     /// Records a relay's heartbeat, for the sources that its token permits.
@@ -393,13 +403,17 @@ impl Origins {
                 }
             }
         }
-        // Evict idle sources that have only ever arrived directly.
+        self.evict_idle_direct_sources(close);
+        unconfirmed
+    }
+
+    /// Keeps only the sources that have a relay, or that arrived directly not long before `close`.
+    fn evict_idle_direct_sources(&mut self, close: UnixMillis) {
         self.routes.retain(|_, routes| {
             routes.iter().any(|(name, route)| {
                 name != DIRECT_ROUTE_NAME || close.since(route.last) <= SOURCE_IDLE_TIMEOUT
             })
         });
-        unconfirmed
     }
 }
 

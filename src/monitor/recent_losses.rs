@@ -257,20 +257,26 @@ impl RecentLosses {
                 list.metrics.entry(metric.clone()).or_default().insert(Some(source.clone()));
             }
         }
-        let fits =
-            |list: &IncompleteSeries| borsh::object_length(list).is_ok_and(|bytes| bytes <= MAX_LIST_BYTES);
         // Shorten a list that is too large by naming whole metrics, and failing that, everything.
-        if !fits(&list) {
-            let series = std::mem::take(&mut list.series).into_iter().map(|key| (key.name, Some(key.source)));
-            let selectors =
-                std::mem::take(&mut list.selectors).into_iter().map(|(source, name, _)| (name, source));
-            for (metric, source) in series.chain(selectors) {
-                list.metrics.entry(metric).or_default().insert(source);
-            }
+        if !fits_in_report(&list) {
+            widen_to_metrics(&mut list);
         }
         if list == IncompleteSeries::default() {
             return None;
         }
-        Some(if fits(&list) { list } else { everything })
+        Some(if fits_in_report(&list) { list } else { everything })
+    }
+}
+
+fn fits_in_report(list: &IncompleteSeries) -> bool {
+    borsh::object_length(list).is_ok_and(|bytes| bytes <= MAX_LIST_BYTES)
+}
+
+/// Replaces each series and selector in `list` by its whole metric, which takes less space.
+fn widen_to_metrics(list: &mut IncompleteSeries) {
+    let series = std::mem::take(&mut list.series).into_iter().map(|key| (key.name, Some(key.source)));
+    let selectors = std::mem::take(&mut list.selectors).into_iter().map(|(source, name, _)| (name, source));
+    for (metric, source) in series.chain(selectors) {
+        list.metrics.entry(metric).or_default().insert(source);
     }
 }

@@ -115,6 +115,20 @@ pub(crate) struct Export {
     server: Option<SenderId>,
 }
 
+impl Export {
+    /// Adds another export of the same sender in the same window. Keeps the newer time, and the labels and the
+    /// server only if both exports agree on them.
+    fn merge(&mut self, other: Self) {
+        self.at = self.at.max(other.at);
+        if self.labels != other.labels {
+            self.labels = None;
+        }
+        if self.server != other.server {
+            self.server = None;
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EarlierExport {
     pub(crate) export: Export,
@@ -211,16 +225,8 @@ impl Exports {
         self.last = (sender, time);
         let exports = self.open.entry(WindowIndex::from_time(counts_at, window)).or_default();
         if exports.len() < self.limit || exports.contains_key(&sender) {
-            let newest_in_window =
-                exports.entry(sender).or_insert(Export { at, labels: Some(labels), server: Some(server) });
-            newest_in_window.at = newest_in_window.at.max(at);
-            // `None` records that the window's scrapes differ in their labels, or in their server.
-            if newest_in_window.labels != Some(labels) {
-                newest_in_window.labels = None;
-            }
-            if newest_in_window.server != Some(server) {
-                newest_in_window.server = None;
-            }
+            let export = Export { at, labels: Some(labels), server: Some(server) };
+            exports.entry(sender).or_insert(export).merge(export);
         }
     }
 

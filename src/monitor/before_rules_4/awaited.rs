@@ -35,6 +35,12 @@ fn longest_interval(window: Millis) -> Millis {
     window.times(LONGEST_INTERVAL_WINDOWS).max(Millis::from_secs(90))
 }
 
+/// Returns how long the series of a new selector may take to export. `is_widened` means that other series of
+/// their metric were already selected. Those do not reveal the interval of the new ones, so the wait is longer.
+fn wait_for_new_series(is_widened: bool, window: Millis) -> Millis {
+    if is_widened { longest_interval(window) } else { window.times(LONGEST_INTERVAL_WINDOWS) }
+}
+
 /// The export timing and last value of a series, as of the newest closed window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeriesExportState {
@@ -150,6 +156,19 @@ struct MetricSeries<'a> {
 }
 
 impl<'a> MetricSeries<'a> {
+    /// Returns a report entry for each series that has no sample in the window that ends at `end`, but is
+    /// expected to export again. `length` is that of a window.
+    fn pending_entries(
+        &self,
+        end: UnixMillis,
+        length: Millis,
+    ) -> impl Iterator<Item = ((SeriesKey, MetricKind), SeriesSummary)> {
+        self.unsampled.iter().filter_map(move |(entry, timing)| {
+            let state = timing.pending_series_at(entry.kind, self.interval, longest_interval(length), end)?;
+            Some((((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state)))
+        })
+    }
+
     /// Returns the longest export interval of these series, or the longest tracked one if none is known.
     /// `lost_at` is when their source last lost data, and `length` is that of a window.
     fn slowest_interval(&self, lost_at: UnixMillis, length: Millis) -> Millis {
@@ -271,7 +290,6 @@ impl ExportTracker {
         let sampled_pooled_metrics: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
         // For each recent change of the selection, the metrics of which it selects more series than before.
-        // Their known series do not reveal the export interval of the new ones, so those get a longer wait.
         let widened_by_change: Vec<BTreeSet<&str>> = self
             .added
             .iter()
@@ -284,31 +302,21 @@ impl ExportTracker {
             if metric.sampled.is_empty() && !sampled_pooled_metrics.contains(name) {
                 continue;
             }
-            for (entry, timing) in &metric.unsampled {
-                if let Some(state) =
-                    timing.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
-                {
-                    awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
-                }
-            }
+            awaited.extend(metric.pending_entries(end, length));
 
             let lost_at = self.last_data_loss_time(source, has_quota(source));
             let interval = metric.slowest_interval(lost_at, length);
-            let from_before_restart =
-                self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
             // Less than one interval after a loss or a start, the metric may have series that are still
             // unknown.
-            let longest_known = from_before_restart.map_or(interval, |earlier| interval.max(*earlier));
+            let longest_known = interval.max(self.inherited_interval(source, name));
             if is_within_interval(end.since(lost_at), longest_known) {
                 awaited.extend([unseen_metric_entry(source, name)]);
             }
 
-            // A new selector may match series that have not exported since it was added and that are slower
-            // than any known series. Only the values that it matches become lower bounds.
             for ((since, added, _), widened) in self.added.iter().zip(&widened_by_change) {
-                let is_wider = widened.contains(name);
-                let wait =
-                    if is_wider { longest_interval(length) } else { length.times(LONGEST_INTERVAL_WINDOWS) };
+                // A new selector may match series that have not exported since it was added, so the values
+                // that it matches are lower bounds until those are due.
+                let wait = wait_for_new_series(widened.contains(name), length);
                 if is_within_interval(end.since(*since), interval.max(wait)) {
                     let newly_selected = metric.sampled.iter().filter(|key| added.is_read_by_selector(key));
                     awaited.extend(newly_selected.map(|key| lower_bound_entry((*key).clone())));
@@ -316,6 +324,12 @@ impl ExportTracker {
             }
         }
         awaited
+    }
+
+    /// Returns the export interval that a metric had before the replica restarted, or zero if none is stored.
+    fn inherited_interval(&self, source: &SourceId, name: &str) -> Millis {
+        let stored = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
+        stored.copied().unwrap_or(Millis::ZERO)
     }
 
     /// Expires the export intervals from before the restart, and merges the others with those of `metrics`.

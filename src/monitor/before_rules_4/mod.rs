@@ -35,8 +35,7 @@ pub(crate) struct PartitionSummary {
     pub(crate) without_baseline: Vec<SeriesId>,
 }
 
-/// Summarizes a window, and advances the streams. Windows must be closed in order. A gauge
-/// that ended and did not resume is omitted, because it has no value at the end of the window.
+/// Summarizes a window, and advances the streams. Windows must be closed in order.
 pub(crate) fn summarize(
     window: &WindowSamples,
     rules: Rules,
@@ -44,32 +43,27 @@ pub(crate) fn summarize(
     index: &SeriesIndex,
 ) -> PartitionSummary {
     let mut summaries = SeriesTable::for_index(index);
-    for (key, samples) in &window.levels {
-        let last = samples.retained_samples().back().map(|(time, _)| *time);
-        let has_sample_after = |ended: &UnixNanos| last.is_some_and(|last| last > *ended);
-        if window.ended.get(key).is_none_or(has_sample_after) {
-            *summaries.slot(key.series) = samples.statistics().map(summarize_gauge);
-        }
-    }
+    summarize_levels(window, &mut summaries);
     let mut increases: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
-    let mut add_increase = |series: SeriesId, amount: Amount, samples: usize| {
+    let mut add_increase = |series: SeriesId, amount: Amount, samples: u64| {
         let (total, count) = increases.entry(series).or_default();
         *total = total.plus(&amount);
-        *count += samples as u64;
+        *count += samples;
     };
     let lower_bound_samples = 0; // A report marks a lower bound with a sample count of zero.
     let mut partial = BTreeSet::new();
     let mut without_baseline = Vec::new();
     for (stream, reported) in &window.cumulative {
         let (increase, is_complete) = streams.advance(*stream, reported, index);
-        // From rules 3 on, an incomplete increase is reported as a lower bound. Earlier rules report the
-        // known part, or else list the series as lacking a baseline, which is an earlier total to subtract.
         if !is_complete && rules.partial_values_are_bounds() {
+            // From rules 3 on, an incomplete increase is reported as a lower bound.
             partial.insert(stream.series);
-            add_increase(stream.series, increase.unwrap_or_default(), 0); // Its sample count is set below.
+            add_increase(stream.series, increase.unwrap_or_default(), lower_bound_samples);
         } else if let Some(increase) = increase {
-            add_increase(stream.series, increase, reported.samples.values_by_time().count());
+            // The increase is complete, or earlier rules report its known part.
+            add_increase(stream.series, increase, reported.samples.values_by_time().count() as u64);
         } else {
+            // The stream lacks a baseline, which is an earlier total to subtract.
             without_baseline.push(stream.series);
         }
     }
@@ -88,6 +82,18 @@ pub(crate) fn summarize(
     }
     let newest = if rules.reports_await_series() { newest_sample_times(window) } else { Vec::new() };
     PartitionSummary { summaries, newest, without_baseline }
+}
+
+/// Adds the statistics of each gauge to `summaries`. A gauge that ended and did not resume is omitted, because
+/// it has no value at the end of the window.
+fn summarize_levels(window: &WindowSamples, summaries: &mut SeriesTable<SeriesSummary>) {
+    for (key, samples) in &window.levels {
+        let last = samples.retained_samples().back().map(|(time, _)| *time);
+        let has_sample_after = |ended: &UnixNanos| last.is_some_and(|last| last > *ended);
+        if window.ended.get(key).is_none_or(has_sample_after) {
+            *summaries.slot(key.series) = samples.statistics().map(summarize_gauge);
+        }
+    }
 }
 
 /// Returns the time of each series' newest sample.

@@ -28,7 +28,7 @@ use crate::{
     windows::{CumulativeSamples, StreamKey},
 };
 use quorate_documents::rules::Rules;
-use quorate_types::{SourceId, UnixMillis};
+use quorate_types::{Quantity, SourceId, UnixMillis};
 
 #[derive(Clone, Debug)]
 struct StreamPosition {
@@ -96,31 +96,40 @@ impl Streams {
         let mut increase = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
             // `restarts` means that the stream can reset to zero without a new start time.
-            let falls = reported.restarts && amount.value < position.last.value;
-            let fall = if !falls {
-                None
-            } else if self.rules.tolerates_small_counter_drops() {
+            let may_have_reset = reported.restarts && amount.value < position.last.value;
+            let rise = if may_have_reset {
                 let comes_back = || samples.clone().any(|(_, later)| later.value >= position.last.value);
-                Some(CounterDrop::classify(position.last.value, amount.value, comes_back))
+                match self.classify_drop(position.last.value, amount.value, comes_back) {
+                    CounterDrop::Reset => Some(amount.clone()),
+                    CounterDrop::OutOfOrder => continue, // The higher total already includes this sample.
+                    CounterDrop::Unclear => None,
+                }
             } else {
-                // Rules 1 treat every decrease as a reset.
-                Some(CounterDrop::Reset)
-            };
-            let rise = match fall {
-                None => Some(amount.increase_since(&position.last)),
-                Some(CounterDrop::Reset) => Some(amount.clone()),
-                Some(CounterDrop::OutOfOrder) => continue, // The higher total already includes this sample.
-                Some(CounterDrop::Unclear) => None,
+                Some(amount.increase_since(&position.last))
             };
             increase = increase.zip(rise).map(|(increase, rise)| increase.plus(&rise));
             position = StreamPosition { last: amount.clone(), time };
         }
+        self.store_position(key, position);
+        let is_complete = had_baseline && increase.is_some();
+        (increase, is_complete)
+    }
+
+    /// Decides why a total fell from `before` to `after`. `comes_back` returns whether a later sample reaches
+    /// `before` again. Rules 1 treat every decrease as a reset.
+    fn classify_drop(&self, before: Quantity, after: Quantity, comes_back: impl Fn() -> bool) -> CounterDrop {
+        if self.rules.tolerates_small_counter_drops() {
+            CounterDrop::classify(before, after, comes_back)
+        } else {
+            CounterDrop::Reset
+        }
+    }
+
+    fn store_position(&mut self, key: StreamKey, position: StreamPosition) {
         self.buckets += position.last.bucket_count();
         if let Some(before) = self.positions.insert(key, position) {
             self.buckets -= before.last.bucket_count();
         }
-        let is_complete = had_baseline && increase.is_some();
-        (increase, is_complete)
     }
 
     /// Evicts the streams without samples since `since`. Streams of short-lived tasks must expire even while

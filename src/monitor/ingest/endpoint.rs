@@ -190,24 +190,32 @@ async fn handle_heartbeat(
         let why = format!("a heartbeat must be at most {MAX_SMALL_BODY_BYTES} bytes");
         return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
     }
-    match serde_json::from_slice::<Heartbeat>(&body) {
-        Ok(heartbeat) if !(1..=MAX_RELAY_ID_BYTES).contains(&heartbeat.relay.len()) => refused(
-            StatusCode::BAD_REQUEST,
-            &format!("a relay's name must be 1 to {MAX_RELAY_ID_BYTES} bytes long"),
-        ),
-        Ok(heartbeat) => {
-            let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, extensions.get()).as_millis();
-            // The relay passes these warnings on to its clients. It gets only those of its own sources.
-            let mut over_quota = endpoint.monitor.counters().sources_over_quota().as_ref().clone();
-            let is_permitted =
-                |source: &SourceId| extensions.get().is_none_or(|AllowedSources(own)| own.contains(source));
-            over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && is_permitted(source));
-            Json(HeartbeatAnswer { again_in_ms, over_quota }).into_response()
-        }
+    let heartbeat: Heartbeat = match serde_json::from_slice(&body) {
+        Ok(heartbeat) => heartbeat,
         Err(error) => {
-            refused(StatusCode::BAD_REQUEST, &format!("the body is not a valid heartbeat: {error}"))
+            return refused(StatusCode::BAD_REQUEST, &format!("the body is not a valid heartbeat: {error}"));
         }
+    };
+    if !(1..=MAX_RELAY_ID_BYTES).contains(&heartbeat.relay.len()) {
+        let why = format!("a relay's name must be 1 to {MAX_RELAY_ID_BYTES} bytes long");
+        return refused(StatusCode::BAD_REQUEST, &why);
     }
+    Json(accept_heartbeat(&endpoint, &heartbeat, extensions.get())).into_response()
+}
+
+/// Records a valid heartbeat, and returns the answer to it. `tenant` is the set of sources that the relay's
+/// token permits, if it has one.
+fn accept_heartbeat(
+    endpoint: &IngestEndpoint,
+    heartbeat: &Heartbeat,
+    tenant: Option<&AllowedSources>,
+) -> HeartbeatAnswer {
+    let again_in_ms = endpoint.monitor.record_heartbeat(heartbeat, tenant).as_millis();
+    // The relay passes these warnings on to its clients. It gets only those of its own sources.
+    let mut over_quota = endpoint.monitor.counters().sources_over_quota().as_ref().clone();
+    let is_permitted = |source: &SourceId| tenant.is_none_or(|AllowedSources(own)| own.contains(source));
+    over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && is_permitted(source));
+    HeartbeatAnswer { again_in_ms, over_quota }
 }
 
 /// Handles a request to forget a relay, so that the replica stops waiting for that relay's delivery
@@ -331,15 +339,7 @@ impl IngestEndpoint {
         };
         let (body, permit) = match read {
             Ok(read) => read,
-            Err(BodyReadError::BudgetExhausted) => return self.reject_overloaded(form, client, tenant),
-            // A relay treats 400 as an invalid event and would not retry this body.
-            Err(BodyReadError::Broken(_)) if form == BodyFormat::Lineage && client.is_relay() => {
-                return self.reject_overloaded(form, client, tenant);
-            }
-            Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
-                let (status, why) = read_error_response(&unread);
-                return refused(status, why);
-            }
+            Err(error) => return self.reject_unread_body(&error, form, client, tenant),
         };
         let content_encoding = encoding.map(str::to_owned);
         let logged = (LoggedRequest::new(form, encoding, tenant), body.clone());
@@ -363,6 +363,27 @@ impl IngestEndpoint {
             self.monitor.record_unread_request(client, tenant, LossCause::InvalidPoint, self.monitor.now());
         }
         self.ingest_batch(batch, form, tenant, logged).await
+    }
+
+    /// Returns the response to a request whose body could not be read.
+    fn reject_unread_body(
+        &self,
+        error: &BodyReadError,
+        form: BodyFormat,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) -> IngestResponse {
+        match error {
+            BodyReadError::BudgetExhausted => self.reject_overloaded(form, client, tenant),
+            // A relay treats 400 as an invalid event and would not retry this body.
+            BodyReadError::Broken(_) if form == BodyFormat::Lineage && client.is_relay() => {
+                self.reject_overloaded(form, client, tenant)
+            }
+            BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow => {
+                let (status, why) = read_error_response(error);
+                IngestResponse::Refused { form: Some(form), status, why }
+            }
+        }
     }
 
     /// Queues a batch for the monitor, and waits briefly for the result. `logged` is the original request,

@@ -340,25 +340,18 @@ impl SharedLineageState {
             return false;
         }
         lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
-        // From rules 3 on, a selector may name a data set by any of its alternate names.
         let has_rules_3 = lineage_rules_version(monitor.rules()) >= RulesVersion::Three;
-        if has_rules_3 && let Some(selection) = monitor.selection(window) {
-            let selected_datasets = selection
-                .selectors()
-                .iter()
-                .filter(|selector| selector.name.starts_with("lineage."))
-                .map(|selector| (text_attribute(selector, "namespace"), text_attribute(selector, "dataset")))
-                .collect();
-            copy_gauges_to_alternate_names(&mut measured.gauges, &selected_datasets);
+        if has_rules_3 {
+            add_selected_spellings(&mut measured.gauges, monitor, window);
         }
         let is_partial = measured.is_partial || is_behind;
         analysis.log_changes(measured.flaws, is_partial);
         if is_partial {
-            // From rules 3 on, a confirmed race still counts, unless a relay is lagging: it may hold the end
-            // event of any run.
             if has_rules_3 && !is_behind {
+                // A confirmed race still counts, although others may have been missed.
                 keep_races_as_lower_bounds(&mut measured.gauges, monitor);
             } else {
+                // Rules 2 have no lower bounds, and a lagging relay may hold the end event of any run.
                 measured.gauges.clear();
             }
         }
@@ -471,6 +464,18 @@ fn keep_races_as_lower_bounds(gauges: &mut Vec<Gauge>, monitor: &mut Monitor) {
     for gauge in gauges {
         monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
     }
+}
+
+/// Copies each data set's gauges under the alternate names by which the selectors of `window` refer to it.
+fn add_selected_spellings(gauges: &mut Vec<Gauge>, monitor: &Monitor, window: WindowIndex) {
+    let Some(selection) = monitor.selection(window) else { return };
+    let selected_datasets = selection
+        .selectors()
+        .iter()
+        .filter(|selector| selector.name.starts_with("lineage."))
+        .map(|selector| (text_attribute(selector, "namespace"), text_attribute(selector, "dataset")))
+        .collect();
+    copy_gauges_to_alternate_names(gauges, &selected_datasets);
 }
 
 fn gauge_series_key(name: &str, attributes: GaugeAttributes) -> SeriesKey {

@@ -157,12 +157,19 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         Some(_) => return Err(refused("it is neither a packed recording nor a directory with index.jsonl")),
     };
     let header = read_line(&mut reader, path)?.ok_or_else(|| refused("the file is empty"))?;
-    match serde_json::from_slice(&header) {
-        Ok(RecordingHeader { format }) if format == FORMAT_IDENTIFIER => {}
-        Ok(_) | Err(_) => {
-            return Err(refused(&format!("it is not a recording of format {FORMAT_IDENTIFIER}")));
-        }
+    let has_known_format =
+        serde_json::from_slice(&header).is_ok_and(|RecordingHeader { format }| format == FORMAT_IDENTIFIER);
+    if !has_known_format {
+        return Err(refused(&format!("it is not a recording of format {FORMAT_IDENTIFIER}")));
     }
+    read_requests(path, reader)
+}
+
+/// Reads the requests after a recording's header. Each is a line of JSON followed by the bytes of its body.
+fn read_requests(
+    path: &Path,
+    mut reader: Box<dyn BufRead + '_>,
+) -> Result<Vec<RecordedRequest>, RecordingError> {
     let mut requests = Vec::new();
     while let Some(line) = read_line(&mut reader, path)? {
         let at_request =

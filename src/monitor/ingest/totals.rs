@@ -66,17 +66,15 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
         }
         sums_monitor.ingest(&sums_as_counters(batch), UnixMillis::ZERO);
     }
+    let summaries_of_sums = close_only_window(&mut sums_monitor).into_iter();
     let rises =
-        close_only_window(&mut sums_monitor).into_iter().filter_map(|((key, _), summary)| match summary {
-            SeriesSummary::Increase { increase, .. } => Some((key, increase)),
-            SeriesSummary::Level { .. }
-            | SeriesSummary::Distribution { .. }
-            | SeriesSummary::Awaited(_)
-            | SeriesSummary::Combined(_)
-            | SeriesSummary::Incomplete(_) => None,
-        });
-    let rises = rises.collect();
+        summaries_of_sums.filter_map(|((key, _), summary)| Some((key, increase_of(&summary)?))).collect();
     RecordingTotals { series: close_only_window(&mut monitor), rises, accepted, rejected, refused_requests }
+}
+
+/// Returns the increase in a counter's summary, and `None` for any other summary.
+const fn increase_of(summary: &SeriesSummary) -> Option<Quantity> {
+    if let SeriesSummary::Increase { increase, .. } = summary { Some(*increase) } else { None }
 }
 
 /// Returns the points of non-monotonic sums, converted to cumulative counters.

@@ -56,15 +56,16 @@ impl Monitor {
         capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
         let allocate = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
-        let retry_copy = (!awaited.is_empty()).then(|| sampled.clone());
-        let (summary, left_out) = allocate(sampled);
-        let Some(retry_copy) = retry_copy else { return (summary, left_out) };
+        if awaited.is_empty() {
+            return allocate(sampled);
+        }
+        let (summary, left_out) = allocate(sampled.clone());
         if left_out.is_empty() {
             return (summary, left_out);
         }
 
         // The report is full. Allocate again, with the awaited series of the sources that fitted.
-        let mut all = SummariesByKind::from_iter(retry_copy);
+        let mut all = SummariesByKind::from_iter(sampled);
         let fitting = awaited
             .iter()
             .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));

@@ -12,7 +12,7 @@ use crate::{
     streams::Closing,
 };
 use quorate_documents::observation::{IncompleteSeries, SeriesKey, SeriesSummary, WindowSummary};
-use quorate_knowledge::windows::selection::is_heartbeat;
+use quorate_knowledge::windows::selection::{SeriesSelection, is_heartbeat};
 use quorate_types::{SourceId, UnixMillis, WindowIndex};
 
 impl Monitor {
@@ -33,15 +33,7 @@ impl Monitor {
         let mut awaited = SummariesByKind::new();
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
-            // After a policy change, series of the other selection may be left over. Their samples are
-            // incomplete here, and differ between replicas.
-            if self.selecting.has_leftovers() {
-                summaries.retain(|((key, _), _)| selection.includes_series(key));
-            }
-            // Set aside the heartbeats that no policy reads, which have the lowest priority.
-            let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
-            let unread = summaries.extract_if(.., |((key, _), _)| is_unread(key));
-            heartbeats.extend(unread.filter(|(_, summary)| !summary.is_awaiting_sample()));
+            heartbeats = self.apply_selection(&mut summaries, selection);
         }
         // Rules 4 list what may be incomplete. Earlier rules list the series that await an export instead.
         let mut incomplete = None;
@@ -62,6 +54,23 @@ impl Monitor {
         self.update_source_statistics(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
+    }
+
+    /// Removes the series that `selection` does not include from `summaries`. Also takes out the heartbeats that
+    /// no policy reads, which have the lowest priority in a report, and returns those that have a sample.
+    fn apply_selection(
+        &self,
+        summaries: &mut SortedSummaries,
+        selection: &SeriesSelection,
+    ) -> SortedSummaries {
+        // After a policy change, series of the other selection may be left over. Their samples are incomplete
+        // here, and differ between replicas.
+        if self.selecting.has_leftovers() {
+            summaries.retain(|((key, _), _)| selection.includes_series(key));
+        }
+        let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
+        let unread = summaries.extract_if(.., |((key, _), _)| is_unread(key));
+        unread.filter(|(_, summary)| !summary.is_awaiting_sample()).collect()
     }
 
     /// Frees the series that no open window selects any more, if a policy change has left some.
@@ -230,20 +239,9 @@ impl Monitor {
             };
             evicted.extend(partition.close(&closing, &mut summaries, &mut without_baseline));
         }
-        if self.parameters.rules.tracks_senders() {
-            // An evicted stream's value is missing from its series, and which series that was is not
-            // recorded.
-            for source in evicted.keys() {
-                let has_quota = self.dedicated.contains_key(source);
-                self.recent_losses.record(source, has_quota, LostPart::Source, window.end_time(length));
-            }
-        }
+        self.record_evicted_streams(&evicted, window);
         for source in &without_baseline {
             self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
-        }
-        self.tally.record_evicted(&evicted);
-        for (source, streams) in &evicted {
-            self.quotas.losses_mut(source).forgotten = *streams;
         }
         self.oldest_open = window.next();
         let dedicated_partitions = &self.dedicated;
@@ -255,6 +253,23 @@ impl Monitor {
         // Each source is in one partition, which has sorted its series.
         summaries.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
         Ok(summaries)
+    }
+
+    /// Records the numbers of streams that each source lost to its quota when `window` closed.
+    fn record_evicted_streams(&mut self, evicted: &BTreeMap<SourceId, u64>, window: WindowIndex) {
+        if self.parameters.rules.tracks_senders() {
+            // An evicted stream's value is missing from its series, and which series that was is not
+            // recorded.
+            let window_end = window.end_time(self.parameters.window);
+            for source in evicted.keys() {
+                let has_quota = self.dedicated.contains_key(source);
+                self.recent_losses.record(source, has_quota, LostPart::Source, window_end);
+            }
+        }
+        self.tally.record_evicted(evicted);
+        for (source, streams) in evicted {
+            self.quotas.losses_mut(source).forgotten = *streams;
+        }
     }
 
     /// Records the losses and the selection of the window being closed, and forgets those that are older than

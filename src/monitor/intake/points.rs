@@ -15,6 +15,14 @@ use quorate_documents::observation::{SeriesKey, combined::QUANTILE_ATTRIBUTE, is
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
+/// The open window in which a point takes effect.
+struct PointWindow {
+    /// The window of the point's timestamp, or the oldest open one if that has closed.
+    window: WindowIndex,
+    /// Whether the point's value must be refused because its own window has closed.
+    is_late: bool,
+}
+
 impl Monitor {
     /// Adds the points of a batch to their windows. A refused point does not affect the others. A data point
     /// with several parts, such as a summary with its quantiles, is counted as accepted only if all of its
@@ -31,6 +39,20 @@ impl Monitor {
             self.record_overflows(batch, now);
         }
 
+        self.ingest_points(batch, now, &mut ingested);
+
+        for (point, bounds) in batch.bounds() {
+            self.catalog.set_bounds(point.source(), point.name(), bounds);
+        }
+        for (reason, RefusalExample { source, text }) in &ingested.examples {
+            self.tally.record_example(source.as_ref(), *reason, text);
+        }
+        ingested
+    }
+
+    /// Adds each data point of a batch to its window, and counts it as accepted or refused in `ingested` and in
+    /// its source's statistics.
+    fn ingest_points(&mut self, batch: &Batch, now: UnixMillis, ingested: &mut IngestOutcome) {
         let mut points = batch.points_in_context().peekable();
         // Most requests contain a single source, so accepted points are added to its counters only when the
         // source changes.
@@ -55,19 +77,11 @@ impl Monitor {
                     // Flush the count first, because a source gets its own counters only once one of its
                     // points is accepted.
                     self.count_accepted(source, std::mem::take(&mut uncounted_accepted));
-                    self.refuse_point(&point, reason, now, &mut ingested);
+                    self.refuse_point(&point, reason, now, ingested);
                 }
             }
         }
         self.count_accepted(source, uncounted_accepted);
-
-        for (point, bounds) in batch.bounds() {
-            self.catalog.set_bounds(point.source(), point.name(), bounds);
-        }
-        for (reason, RefusalExample { source, text }) in &ingested.examples {
-            self.tally.record_example(source.as_ref(), *reason, text);
-        }
-        ingested
     }
 
     /// Records a refused point as a loss, counts it, and keeps the request's first example for each reason.
@@ -121,23 +135,25 @@ impl Monitor {
         }
         for (source, metrics) in &batch.lost {
             for (name, LostMetric { reason, is_listed }) in metrics {
-                // `ANY_METRIC` stands for points whose metric is unknown, which any policy may read.
-                let is_read = name == ANY_METRIC || self.selecting.is_metric_selected(source, name);
-                if name != ANY_METRIC {
+                let (part, is_read) = if name == ANY_METRIC {
+                    // The metric of these points is unknown, so any policy may read it.
+                    (LostPart::Source, true)
+                } else {
+                    let is_read = self.selecting.is_metric_selected(source, name);
                     self.catalog.add_refusal(
                         source,
                         name,
                         *reason,
                         is_read && self.dedicated.contains_key(source),
                     );
-                }
+                    (LostPart::Metric(name), is_read)
+                };
                 // `is_listed` means that the batch names each refused series, and those were recorded above.
                 let is_recorded = *is_listed && tracks_senders;
                 if is_read
                     && !is_recorded
                     && let Some(loss) = LossCause::from_refusal(*reason)
                 {
-                    let part = if name == ANY_METRIC { LostPart::Source } else { LostPart::Metric(name) };
                     self.record_lost_point(source, part, loss, period);
                 }
             }
@@ -240,22 +256,8 @@ impl Monitor {
         source: &str,
         now: UnixMillis,
     ) -> Result<(), RefusalReason> {
-        let time = point.sample.time.to_millis();
         let tracks_senders = self.parameters.rules.tracks_senders();
-        let own_window = WindowIndex::from_time(time, self.parameters.window);
-        // After a restart, the windows of the downtime still accept samples.
-        let oldest_open =
-            self.unreported.as_ref().map_or(self.oldest_open, |unreported| unreported.oldest_open);
-        // Under rules 4, a backdated point is not late, and takes effect in the oldest open window.
-        let is_late = own_window < oldest_open
-            && !(tracks_senders && is_backdated(point, context, oldest_open.start(self.parameters.window)));
-        let window = own_window.max(oldest_open);
-        if !is_late && time > self.latest_accepted_timestamp(now) {
-            return Err(RefusalReason::Future);
-        }
-        if window.index().saturating_sub(self.oldest_open.index()) >= MAX_OPEN_WINDOWS {
-            return Err(RefusalReason::NotOpenYet);
-        }
+        let PointWindow { window, is_late } = self.find_window(point, context, now)?;
         let (has_quota, partition) = match self.dedicated.get_mut(source) {
             Some(dedicated) => (true, dedicated),
             None => (false, &mut self.others),
@@ -294,6 +296,34 @@ impl Monitor {
             self.active_sources.record(window, source, || has_quota);
         }
         added
+    }
+
+    /// Returns the open window for a point, or an error if its timestamp is too far ahead.
+    fn find_window(
+        &self,
+        point: &BatchPoint<'_>,
+        context: PointContext,
+        now: UnixMillis,
+    ) -> Result<PointWindow, RefusalReason> {
+        let time = point.sample.time.to_millis();
+        let own_window = WindowIndex::from_time(time, self.parameters.window);
+        // After a restart, the windows of the downtime still accept samples.
+        let oldest_open =
+            self.unreported.as_ref().map_or(self.oldest_open, |unreported| unreported.oldest_open);
+        // Under rules 4, a backdated point takes effect in the oldest open window.
+        let counts_in_oldest_open = || {
+            self.parameters.rules.tracks_senders()
+                && is_backdated(point, context, oldest_open.start(self.parameters.window))
+        };
+        let is_late = own_window < oldest_open && !counts_in_oldest_open();
+        let window = own_window.max(oldest_open);
+        if !is_late && time > self.latest_accepted_timestamp(now) {
+            return Err(RefusalReason::Future);
+        }
+        if window.index().saturating_sub(self.oldest_open.index()) >= MAX_OPEN_WINDOWS {
+            return Err(RefusalReason::NotOpenYet);
+        }
+        Ok(PointWindow { window, is_late })
     }
 }
 

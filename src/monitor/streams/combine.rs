@@ -35,6 +35,45 @@ struct Part<'a> {
     sampled: Option<CombinedLevel>,
 }
 
+/// How one sender's newest increase counts in its series.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contribution {
+    Certain,
+    /// The sender is late but may export again, so its increase raises only the upper bound.
+    Doubtful,
+    /// The sender is late and is not expected to export again.
+    None,
+}
+
+/// The facts about a counter's whole series that decide whether a late sender still counts.
+struct SeriesOutlook {
+    are_all_overdue: bool,
+    /// The start of the series' newest window with samples.
+    newest_window_start: UnixMillis,
+    /// Whether short tasks export once each, and the next one is not overdue yet.
+    expects_next_task: bool,
+}
+
+impl SeriesOutlook {
+    /// Decides how the increase of one sender counts. `counter` is the value of the sender's `part`.
+    fn classify(&self, part: &Part<'_>, counter: &Counter, closing: &Closing<'_>) -> Contribution {
+        if part.is_on_time() {
+            return Contribution::Certain;
+        }
+        let may_continue = part.may_export_again(counter, closing);
+        // If all senders are overdue, the series keeps the value of its newest window with samples for as long
+        // as another export is expected.
+        let has_last_value = self.are_all_overdue && part.stream.newest >= self.newest_window_start;
+        if has_last_value && (may_continue || self.expects_next_task) {
+            Contribution::Certain
+        } else if may_continue {
+            Contribution::Doubtful
+        } else {
+            Contribution::None
+        }
+    }
+}
+
 /// Collects the streams of one series. It is reused for all series, to avoid allocations.
 #[derive(Default)]
 pub(super) struct SeriesCombiner<'a> {
@@ -53,6 +92,45 @@ pub(super) struct SeriesCombiner<'a> {
     /// Whether a stream got an end marker in this window, and whether any may still have a value.
     has_end_marker: bool,
     may_continue: bool,
+}
+
+/// Returns how current the value is of a stream that has no new counter sample. `has_level_sample` is whether
+/// the stream is a level with a sample in this window. A failed scrape takes precedence over such a sample.
+fn freshness_of_value(stream: &Stream, has_level_sample: bool, window: &StreamWindow<'_>) -> Freshness {
+    if stream.is_unreachable {
+        let has_expired = stream.newest < window.closing.oldest_live();
+        if has_expired { Freshness::LongUnreachable } else { Freshness::Unreachable }
+    } else if has_level_sample {
+        Freshness::Sampled
+    } else if stream.is_on_time(window) {
+        Freshness::Carried
+    } else {
+        Freshness::Overdue
+    }
+}
+
+/// Returns whether a stream's sender exports regularly, unlike a task that exports once.
+fn is_long_running(stream: &Stream, window: &StreamWindow<'_>) -> bool {
+    let has_interval = stream.gaps.interval(window.closing.lookback).is_some();
+    // A second export of one process also shows that, even if an outage has hidden its interval.
+    let is_from_one_process = stream.has_total() || window.key.sender.is_one_process();
+    has_interval || (is_from_one_process && stream.first < stream.newest)
+}
+
+/// Returns the time between samples from which a delta counter's export interval is estimated. `gap` is the
+/// measured time, and `period` is the one that the delta states.
+fn gap_between_deltas(gap: Millis, period: Millis, lookback: Millis) -> Millis {
+    // Processes that share an identity fill each other's gaps, so the stated period may be the longer and true
+    // interval.
+    let is_outage = period > lookback;
+    if gap > Millis::ZERO && !is_outage { gap.max(period) } else { gap }
+}
+
+/// Returns the time unit of a series' values, which is `Mixed` for one lookback after the unit has changed.
+fn unit_in_window(entry: &SeriesEntry, closing: &Closing<'_>) -> Option<TimeUnit> {
+    // A time of zero means that the unit has not changed.
+    let is_recent = |at| at > UnixMillis::ZERO && closing.start().since(at) <= closing.lookback;
+    if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit }
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -77,16 +155,8 @@ impl<'a> SeriesCombiner<'a> {
         if has_counter_sample || stream.is_live(window.closing) || stream.is_unreachable {
             let freshness = if has_counter_sample {
                 Freshness::Sampled
-            } else if stream.is_unreachable && stream.newest < window.closing.oldest_live() {
-                Freshness::LongUnreachable
-            } else if stream.is_unreachable {
-                Freshness::Unreachable
-            } else if sampled.is_some() {
-                Freshness::Sampled
-            } else if stream.is_on_time(window) {
-                Freshness::Carried
             } else {
-                Freshness::Overdue
+                freshness_of_value(stream, sampled.is_some(), window)
             };
             self.parts.push(Part {
                 stream,
@@ -104,11 +174,7 @@ impl<'a> SeriesCombiner<'a> {
     /// if that is known.
     fn record_timing(&mut self, stream: &Stream, interval: Option<Millis>, window: &StreamWindow<'_>) {
         self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
-        // A process that has exported twice is long-running, even if an outage has hidden its interval.
-        let has_second_export =
-            (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
-        self.has_regular_sender |=
-            stream.gaps.interval(window.closing.lookback).is_some() || has_second_export;
+        self.has_regular_sender |= is_long_running(stream, window);
         if stream.is_recent_counter(window.closing) {
             self.recent_times.push(stream.newest);
         }
@@ -166,10 +232,7 @@ impl<'a> SeriesCombiner<'a> {
             stream.gaps.push(gap);
         } else if let Some(deltas) = deltas {
             counter.add_deltas(deltas, window.closing, &mut self.increases);
-            // Processes that share an identity fill each other's gaps, so a delta's own period may be the
-            // longer and true interval. A period above the lookback is an outage.
-            let counts_own_period = gap > Millis::ZERO && counter.period <= window.closing.lookback;
-            stream.gaps.push(if counts_own_period { gap.max(counter.period) } else { gap });
+            stream.gaps.push(gap_between_deltas(gap, counter.period, window.closing.lookback));
         } else {
             counter.mark_left_out();
             // With a shared identity, the export may be another process's. A gap of zero is not recorded.
@@ -215,11 +278,7 @@ impl<'a> SeriesCombiner<'a> {
             }
         };
         if let CombinedValue::Growth(growth) = &mut value {
-            // For a lookback after a change of unit, values in both units may be combined. Zero means no
-            // change.
-            let is_recent = |at| at > UnixMillis::ZERO && closing.start().since(at) <= closing.lookback;
-            growth.unit =
-                if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit };
+            growth.unit = unit_in_window(entry, closing);
         }
         let totals = Totals::sum(self.parts.iter().map(|part| part.totals));
         Some(CombinedSeries {
@@ -309,28 +368,31 @@ impl<'a> SeriesCombiner<'a> {
     /// series' freshest sender.
     fn doubtful_part(&self, freshness: Freshness, amount: impl Fn(CombinedLevel) -> Quantity) -> Quantity {
         let amount = |part: &Part<'_>| amount(part.level()).max(Quantity::ZERO);
-        let parts = self.parts.iter();
         if freshness == Freshness::Overdue {
             // Every stream is overdue. The newest is assumed to still exist, and all others may have ended.
-            let newest = parts.clone().map(|part| part.stream.newest).max();
-            let older = parts.filter(|part| Some(part.stream.newest) != newest);
+            let newest = self.parts.iter().map(|part| part.stream.newest).max();
+            let older = self.parts.iter().filter(|part| Some(part.stream.newest) != newest);
             return older.map(amount).fold(Quantity::ZERO, Quantity::plus);
         }
+        // Short-lived streams are left to `largest_replaced_amounts`.
+        let overdue = self.parts.iter().filter(|part| !part.is_on_time() && !part.may_be_short_lived());
+        let possibly_ended = overdue.map(amount).chain(self.largest_replaced_amounts(amount));
+        possibly_ended.fold(Quantity::ZERO, Quantity::plus)
+    }
 
-        // Overdue streams may all have ended. In addition, each new stream either replaces one that has been
-        // silent since it started, or is short-lived itself. So one candidate may have ended per new stream,
-        // and the worst case takes the largest ones.
-        let latest_start = parts.clone().map(|part| part.stream.first).max();
+    /// Returns the amounts of the streams that may have ended because new ones appeared, in the worst case.
+    /// Each new stream either replaces one that has been silent since it started, or is short-lived itself. So
+    /// one such candidate may have ended per new stream, and the worst case takes the largest ones.
+    fn largest_replaced_amounts(&self, amount: impl Fn(&Part<'_>) -> Quantity) -> Vec<Quantity> {
+        let latest_start = self.parts.iter().map(|part| part.stream.first).max();
         let is_candidate = |part: &&Part<'_>| {
             let may_be_replaced = part.is_on_time() && Some(part.stream.newest) < latest_start;
             part.may_be_short_lived() || may_be_replaced
         };
-        let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
+        let mut candidates = Vec::from_iter(self.parts.iter().filter(is_candidate).map(amount));
         candidates.sort_unstable_by(|one, other| other.cmp(one));
-        let largest_candidates = candidates.into_iter().take(self.count_new_streams());
-        let overdue = parts.filter(|part| !part.is_on_time() && !part.may_be_short_lived()).map(amount);
-        let possibly_ended = overdue.chain(largest_candidates);
-        possibly_ended.fold(Quantity::ZERO, Quantity::plus)
+        candidates.truncate(self.count_new_streams());
+        candidates
     }
 
     /// Counts the streams that may be short-lived, or that started after the last sample of an on-time
@@ -350,21 +412,15 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
-    /// Combines the increases and rates of a counter's senders. The increase of a sender that is on time is
-    /// certain. That of a late one which may export again is doubtful, so it only raises the upper bound.
-    /// `freshness` is that of the freshest sender. For a histogram or summary, `values` collects the observed
-    /// values.
+    /// Combines the increases and rates of a counter's senders. `freshness` is that of the freshest sender. For
+    /// a histogram or summary, `values` collects the observed values.
     fn growth(
         &self,
         closing: &Closing<'_>,
         freshness: Freshness,
         mut values: Option<PooledValues>,
     ) -> CombinedValue {
-        let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
-        let newest_window_start = WindowIndex::from_time(newest, closing.length).start(closing.length);
-        // If short tasks export once each, the series stays current until the next task is overdue.
-        let expects_next_task = freshness == Freshness::Overdue
-            && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
+        let outlook = self.series_outlook(closing, freshness);
         let longest_interval =
             self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
         let duplicate_indexes = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
@@ -372,24 +428,22 @@ impl<'a> SeriesCombiner<'a> {
         let mut growth = CombinedGrowth::default();
         for (index, part) in self.parts.iter().enumerate() {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
-            let may_continue = part.may_export_again(counter, closing);
-            // If all senders are overdue, the series keeps the value of its newest window with samples.
-            let keeps_last_value = freshness == Freshness::Overdue
-                && part.stream.newest >= newest_window_start
-                && (may_continue || expects_next_task);
-            let is_certain = part.is_on_time() || keeps_last_value;
-
-            if is_certain {
-                growth.newest = growth.newest.plus(counter.newest.value);
-                growth.doubtful = growth.doubtful.plus(counter.doubtful.value);
-            } else if may_continue {
-                growth.doubtful = growth.doubtful.plus(counter.newest.value).plus(counter.doubtful.value);
+            let contribution = outlook.classify(part, counter, closing);
+            match contribution {
+                Contribution::Certain => {
+                    growth.newest = growth.newest.plus(counter.newest.value);
+                    growth.doubtful = growth.doubtful.plus(counter.doubtful.value);
+                }
+                Contribution::Doubtful => {
+                    growth.doubtful = growth.doubtful.plus(counter.newest.value).plus(counter.doubtful.value);
+                }
+                Contribution::None => {}
             }
-            if (is_certain || may_continue)
+            if contribution != Contribution::None
                 && let Some(values) = &mut values
             {
                 let period = part.period_of_values(counter, longest_interval).max(closing.length);
-                values.add(counter, is_certain, period);
+                values.add(counter, contribution == Contribution::Certain, period);
             }
 
             growth.lacks_rates |= counter.is_undated;
@@ -406,6 +460,21 @@ impl<'a> SeriesCombiner<'a> {
         CombinedValue::Growth(Box::new(growth))
     }
 
+    /// Returns the outlook of a counter's series. `freshness` is that of its freshest sender.
+    fn series_outlook(&self, closing: &Closing<'_>, freshness: Freshness) -> SeriesOutlook {
+        let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
+        let are_all_overdue = freshness == Freshness::Overdue;
+        SeriesOutlook {
+            are_all_overdue,
+            newest_window_start: WindowIndex::from_time(newest, closing.length).start(closing.length),
+            expects_next_task: are_all_overdue
+                && !is_overdue(
+                    closing.end().since(newest),
+                    self.longest_gap_between_senders(closing.lookback),
+                ),
+        }
+    }
+
     /// Adds one sender's rate to its series' `growth`. A new increase from which no rate follows, such as
     /// that of a task that exports once, is added to `growth.unpaced` instead. A late sender without a new
     /// increase adds nothing.
@@ -417,12 +486,12 @@ impl<'a> SeriesCombiner<'a> {
         closing: &Closing<'_>,
     ) {
         let Pace { increase, elapsed } = counter.newest_pace();
-        // A longer time than a value stays valid counts only if the increase is known to cover an outage.
+        // A period longer than the lookback counts only if the increase is known to cover an outage.
         let has_measured_period =
             elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
         // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
         let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
-        // The deltas of processes that share an identity overlap.
+        // The deltas of processes that share an identity overlap, so their periods must not be added up.
         let covered =
             if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
         let is_workers_first_increase = !has_measured_period && is_worker && covered > closing.length;

@@ -67,6 +67,54 @@ struct RunningTotal {
     dip: Option<Box<Dip>>,
 }
 
+/// What a new sample of a running total shows, compared with the previous one.
+#[derive(Default)]
+struct TotalStep {
+    /// The increase and the start of its period. `None` means that it is anything up to the new total.
+    known_increase: Option<(Amount, UnixMillis)>,
+    /// A further rise that may only undo an earlier dip, and so may not be new events.
+    correction: Option<Amount>,
+    /// The dip that the total is in after this step.
+    dip: Option<Box<Dip>>,
+}
+
+impl TotalStep {
+    const fn known(increase: Amount, since: UnixMillis) -> Self {
+        Self { known_increase: Some((increase, since)), correction: None, dip: None }
+    }
+}
+
+impl RunningTotal {
+    /// Creates the state after a sample. Its `dip` ends if the total has recovered, or if it is too old to be
+    /// corrected.
+    fn new(amount: Amount, at: UnixMillis, mut dip: Option<Box<Dip>>) -> Self {
+        dip.take_if(|dip| amount.value >= dip.peak.value || at.since(dip.at) > SERIES_IDLE_TIMEOUT);
+        Self { amount, at, dip }
+    }
+
+    /// Returns the step for a fall that may be a reset or an error, so that the increase is unknown.
+    fn unclear_fall_to(&mut self, total: &Amount, at: UnixMillis) -> TotalStep {
+        let dip = Dip::deepen(self.dip.take(), &self.amount, total.value, at);
+        TotalStep { dip: Some(dip), ..TotalStep::default() }
+    }
+
+    /// Returns the step for a fall while the sender kept running.
+    fn fall_without_restart_to(&mut self, total: &Amount, at: UnixMillis) -> TotalStep {
+        let dip = Dip::without_restart(self.dip.take(), &self.amount, total.value, at);
+        TotalStep { dip, ..TotalStep::known(total.increase_since(&self.amount), self.at) }
+    }
+
+    /// Returns the step for an ordinary new total. The part of it that undoes an earlier dip may be a
+    /// correction, and only the rest is known to be new events.
+    fn rise_to(&mut self, total: &Amount) -> TotalStep {
+        let dip = self.dip.take();
+        let corrected = dip.as_ref().and_then(|dip| dip.corrected(&self.amount, total));
+        let correction = corrected.map(|corrected| corrected.increase_since(&self.amount));
+        let increase = total.increase_since(corrected.unwrap_or(&self.amount));
+        TotalStep { known_increase: Some((increase, self.at)), correction, dip }
+    }
+}
+
 /// A fall of a running total without a clear restart of its sender. It may have been an error, which the sender will correct.
 #[derive(Clone, Debug)]
 struct Dip {
@@ -146,8 +194,7 @@ impl Counter {
     /// increase whose period is unknown is added as doubtful. `gaps` are the stream's gaps before this
     /// window.
     ///
-    /// `totals.restarts` means that the counter can reset without a new start time. A dip is a fall that may
-    /// have been an error, so a return to the earlier total may be a correction instead of new events.
+    /// `totals.restarts` means that the counter can reset without a new start time.
     pub(super) fn add_totals(
         &mut self,
         totals: &CumulativeSamples,
@@ -162,42 +209,27 @@ impl Counter {
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();
-            let mut dip = None;
-            let mut correction = None;
-            // The increase and the start of its period, unless the increase is unknown.
-            let known_increase = match &mut self.total {
-                None => None,
-                Some(last) if totals.restarts && total.value < last.amount.value => {
+            let has_fallen = self.total().is_some_and(|previous| previous > total.value);
+            let may_have_reset = totals.restarts && has_fallen;
+            let TotalStep { known_increase, correction, dip } = match &mut self.total {
+                // The first total may be old, so the increase is unknown.
+                None => TotalStep::default(),
+                Some(last) if may_have_reset => {
                     let comes_back = || samples.clone().any(|(_, later)| later.value >= last.amount.value);
                     match CounterDrop::classify(last.amount.value, total.value, comes_back) {
-                        CounterDrop::Reset => Some((total.clone(), last.at)),
+                        CounterDrop::Reset => TotalStep::known(total.clone(), last.at),
                         CounterDrop::OutOfOrder if time.since(last.at) <= max_reordering => continue,
-                        // This may be a reset or an error, so the increase is anything up to the new total.
-                        CounterDrop::OutOfOrder | CounterDrop::Unclear => {
-                            dip = Some(Dip::deepen(last.dip.take(), &last.amount, total.value, time));
-                            None
-                        }
+                        CounterDrop::OutOfOrder | CounterDrop::Unclear => last.unclear_fall_to(total, time),
                     }
                 }
-                // The start time is unchanged, so the sender has not restarted.
-                Some(last) if total.value < last.amount.value && window.key.start > UnixNanos::ZERO => {
-                    dip = Dip::without_restart(last.dip.take(), &last.amount, total.value, time);
-                    Some((total.increase_since(&last.amount), last.at))
+                // The stream has a start time, which is unchanged, so the sender has not restarted.
+                Some(last) if has_fallen && window.key.start > UnixNanos::ZERO => {
+                    last.fall_without_restart_to(total, time)
                 }
-                Some(last) => {
-                    // The total did not fall. A step that undoes an earlier dip may be a correction, not new
-                    // events.
-                    dip = last.dip.take();
-                    let corrected = dip.as_ref().and_then(|dip| dip.corrected(&last.amount, total));
-                    correction = corrected.map(|corrected| corrected.increase_since(&last.amount));
-                    Some((total.increase_since(corrected.unwrap_or(&last.amount)), last.at))
-                }
+                Some(last) => last.rise_to(total),
             };
-            // A dip ends once the total has recovered, or when it is too old to be corrected.
-            dip.take_if(|dip| total.value >= dip.peak.value || time.since(dip.at) > SERIES_IDLE_TIMEOUT);
-            let has_fallen = self.total().is_some_and(|previous| previous > total.value);
-            self.was_reset |= totals.restarts && has_fallen;
-            self.total = Some(RunningTotal { amount: total.clone(), at: time, dip });
+            self.was_reset |= may_have_reset;
+            self.total = Some(RunningTotal::new(total.clone(), time, dip));
             if let Some(correction) = correction {
                 self.add_undated(&correction, increases);
             }

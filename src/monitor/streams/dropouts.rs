@@ -16,7 +16,7 @@ use quorate_documents::observation::{
     SeriesSummary,
     combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Turnover},
 };
-use quorate_types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// With the default settings, a series that was really removed is forgotten before its range can cause a page.
 const KEPT_FOR_LOOKBACKS: u64 = 5;
@@ -41,14 +41,7 @@ impl SenderStreams {
             return;
         }
 
-        // Find when each metric last gained a live stream, which may have replaced a dropout.
-        let mut latest_starts = BTreeMap::new();
-        for (key, stream) in self.streams.iter().filter(|(_, stream)| stream.is_live(closing)) {
-            let Some(entry) = index.entry(key.series) else { continue };
-            let latest =
-                latest_starts.entry((&entry.key.source, &entry.key.name)).or_insert(UnixMillis::ZERO);
-            *latest = stream.first.max(*latest);
-        }
+        let latest_starts = self.latest_start_by_metric(closing, index);
         // Of several senders of one series, the newest is written last.
         dropouts.sort_unstable();
         for (newest, key, last) in dropouts {
@@ -67,6 +60,22 @@ impl SenderStreams {
                 *summaries.slot(key.series) = Some(possible_level(entry.kind, last));
             }
         }
+    }
+
+    /// Returns when each metric, by source and name, last gained a stream that is still live.
+    fn latest_start_by_metric<'a>(
+        &self,
+        closing: &Closing<'_>,
+        index: &'a SeriesIndex,
+    ) -> BTreeMap<(&'a SourceId, &'a String), UnixMillis> {
+        let mut latest_starts = BTreeMap::new();
+        for (key, stream) in self.streams.iter().filter(|(_, stream)| stream.is_live(closing)) {
+            let Some(entry) = index.entry(key.series) else { continue };
+            let latest =
+                latest_starts.entry((&entry.key.source, &entry.key.name)).or_insert(UnixMillis::ZERO);
+            *latest = stream.first.max(*latest);
+        }
+        latest_starts
     }
 
     /// Returns the streams whose value has recently expired without an end marker, while their sender still

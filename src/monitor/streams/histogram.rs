@@ -17,44 +17,53 @@ impl PooledValues {
     /// doubtful.
     pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
         let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
-        let weighted_count_and_sum = |amount: &Amount| {
-            let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
-            (count.saturating_mul(weight), amount.sum.times(weight.cast_signed()))
-        };
-        let values = &mut self.0;
+        // This reads the count of the earlier doubtful values, so it comes first.
+        self.update_doubtful_quantiles(counter, is_certain);
         if is_certain {
-            let (count, sum) = weighted_count_and_sum(&counter.newest);
-            values.count = values.count.saturating_add(count);
-            values.sum = values.sum.plus(sum);
-            if let Some(buckets) = counter.newest.buckets.as_ref().map(|buckets| buckets.times(weight)) {
-                values.buckets =
-                    if values.buckets.is_empty() { buckets } else { values.buckets.merge(&buckets) };
-            }
+            self.add_certain(&counter.newest, weight);
+        } else {
+            self.add_doubtful(&counter.newest, weight);
         }
+        self.add_doubtful(&counter.doubtful, weight);
+    }
 
-        // Track the highest quantiles of the doubtful values. `counter.doubtful` has no buckets, so any value
-        // in it makes them unknown.
+    fn add_certain(&mut self, amount: &Amount, weight: u64) {
+        let values = &mut self.0;
+        let (count, sum) = weighted_count_and_sum(amount, weight);
+        values.count = values.count.saturating_add(count);
+        values.sum = values.sum.plus(sum);
+        if let Some(buckets) = amount.buckets.as_ref().map(|buckets| buckets.times(weight)) {
+            values.buckets = if values.buckets.is_empty() { buckets } else { values.buckets.merge(&buckets) };
+        }
+    }
+
+    fn add_doubtful(&mut self, amount: &Amount, weight: u64) {
+        let values = &mut self.0;
+        let (count, sum) = weighted_count_and_sum(amount, weight);
+        values.doubtful_count = values.doubtful_count.saturating_add(count);
+        values.doubtful_sum = values.doubtful_sum.plus(sum);
+    }
+
+    /// Raises the highest quantiles of the doubtful values to those of a stream's doubtful values. They become
+    /// unknown once any doubtful value lacks buckets.
+    fn update_doubtful_quantiles(&mut self, counter: &Counter, is_certain: bool) {
+        let values = &mut self.0;
         if counter.doubtful.value > Quantity::ZERO {
-            values.doubtful_quantiles = None;
-        } else if !is_certain && counter.newest.value > Quantity::ZERO {
-            let own = upper_quantiles(&counter.newest);
-            values.doubtful_quantiles = match (own, values.doubtful_quantiles) {
-                _ if values.doubtful_count == 0 => own, // These are the first doubtful values.
-                (Some(own), Some(earlier)) => {
-                    Some(std::array::from_fn(|index| own[index].max(earlier[index])))
-                }
-                (None, _) | (_, None) => None,
-            };
+            values.doubtful_quantiles = None; // `counter.doubtful` never has buckets.
+            return;
         }
-        let mut add_doubtful = |amount: &Amount| {
-            let (count, sum) = weighted_count_and_sum(amount);
-            values.doubtful_count = values.doubtful_count.saturating_add(count);
-            values.doubtful_sum = values.doubtful_sum.plus(sum);
+        let has_doubtful_values = !is_certain && counter.newest.value > Quantity::ZERO;
+        if !has_doubtful_values {
+            return;
+        }
+        let own = upper_quantiles(&counter.newest);
+        let is_first = values.doubtful_count == 0;
+        values.doubtful_quantiles = if is_first {
+            own
+        } else {
+            let both = own.zip(values.doubtful_quantiles);
+            both.map(|(own, earlier)| std::array::from_fn(|index| own[index].max(earlier[index])))
         };
-        if !is_certain {
-            add_doubtful(&counter.newest);
-        }
-        add_doubtful(&counter.doubtful);
     }
 
     pub(super) fn finish(self) -> NewestValues {
@@ -68,4 +77,10 @@ fn upper_quantiles(amount: &Amount) -> Option<[Quantity; 3]> {
     let [p50, p90, p99] = NewestValues::QUANTILES
         .map(|thousandths| buckets.quantile_range(thousandths, count).map(|(_, high)| high));
     Some([p50?, p90?, p99?])
+}
+
+/// Returns the number and the sum of a histogram's values, each multiplied by `weight`.
+fn weighted_count_and_sum(amount: &Amount, weight: u64) -> (u64, Quantity) {
+    let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
+    (count.saturating_mul(weight), amount.sum.times(weight.cast_signed()))
 }

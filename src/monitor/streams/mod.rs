@@ -152,17 +152,7 @@ impl SenderStreams {
             let entry = index.entry(series);
             let lost_until = entry.and_then(|entry| closing.losses.lost_until(&entry.key, closing.has_quota));
             while let Some((key, stream)) = streams.next_if(|(key, _)| key.series == series) {
-                let window = StreamWindow {
-                    closing,
-                    lost_until,
-                    key,
-                    export: exports.get(&key.sender).map(|export| export.at),
-                    failed_scrape: self.exports.failed_scrape(key.sender, closing.failed_scrapes),
-                    is_paired: self
-                        .exports
-                        .earlier(key.sender)
-                        .is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
-                };
+                let window = stream_window(closing, key, lost_until, &exports, &self.exports);
                 combiner.add(stream, &mut cursor, &window);
             }
             let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
@@ -170,15 +160,14 @@ impl SenderStreams {
                 turnover.add(series, combined.freshness, lifetime);
             }
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
-            // A sender may have crashed if its counter was reset, or if its next export is overdue.
-            if let Some(source) = entry.map(|entry| &entry.key.source) {
+            if let Some(entry) = entry {
+                // A sender may have crashed if its counter was reset, or if its next export is overdue.
+                let source = &entry.key.source;
                 cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
-            }
-            if combiner.has_ended()
-                && let Some(entry) = entry
-            {
-                self.ended.push(SeriesKey::clone(&entry.key));
+                if combiner.has_ended() {
+                    self.ended.push(SeriesKey::clone(&entry.key));
+                }
             }
             combiner.clear();
         }
@@ -188,10 +177,15 @@ impl SenderStreams {
         self.keep_dropouts(closing, &exports, index, &mut summaries);
         cut_off.extend(self.find_cut_off_senders(overdue, export_spread(closing.length)));
         self.record_cut_off_series(&cut_off, index);
+        self.finish_exports(exports, closing);
+        summaries
+    }
+
+    /// Stores the exports of the closed window, and updates since when some sender has been exporting.
+    fn finish_exports(&mut self, exports: WindowExports, closing: &Closing<'_>) {
         self.exports.finish(exports, closing.oldest_live());
         self.exporting_since =
             if self.exports.has_senders() { self.exporting_since.or(Some(closing.end())) } else { None };
-        summaries
     }
 
     /// Records every series of the `senders` that seem to have crashed, so that the report can list it as
@@ -210,7 +204,7 @@ impl SenderStreams {
     }
 
     /// Returns the `overdue` senders that seem to have crashed. A process that shuts down cleanly sends a
-    /// final export before it is due, so a sender is cleared only if its last export came early.
+    /// final export before it is due, so these are all senders whose last export did not come early.
     ///
     /// Each sender comes with its source and the time of its last export. The samples of one export are at
     /// most `spread` apart.
@@ -269,14 +263,21 @@ impl SenderStreams {
                 && let Some((_, first)) = totals.samples.values_by_time().next()
             {
                 let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
-                if !self.continues_old_total(key.sender, first.value, old) {
+                if self.continues_old_total(key.sender, first.value, old) {
+                    self.record_if_possibly_new(entry, first.value);
+                } else {
                     zero_at = self.time_of_zero(closing, key, totals, exports.get(&key.sender), entry, index);
-                } else if first.value < UNMISTAKABLE_TOTAL {
-                    // A small total may also be a burst of new events, so record it for the status.
-                    self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
                 }
             }
             self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
+        }
+    }
+
+    /// Records for the status a first value that seems to continue an old total, if it is so small that it may
+    /// also be a burst of new events.
+    fn record_if_possibly_new(&mut self, entry: &SeriesEntry, first_value: Quantity) {
+        if first_value < UNMISTAKABLE_TOTAL {
+            self.large_first_values.push((SeriesKey::clone(&entry.key), first_value));
         }
     }
 
@@ -327,56 +328,50 @@ impl SenderStreams {
         entry: &SeriesEntry,
         index: &SeriesIndex,
     ) -> Option<UnixMillis> {
-        let earlier_of_sender = self
+        let earlier = self
             .exports
             .earlier(key.sender)
             .filter(|earlier| is_fully_received(earlier.export, entry, closing));
-        // Only an export of the same process shows that this process did not have the counter yet.
-        let earlier_of_process = if key.sender.is_one_process() { earlier_of_sender } else { None };
-
         // The stream started while the monitor was running, and cannot have been evicted.
-        if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
-            let start = key.start.to_millis();
-            return Some(match (earlier_of_process, earlier_of_sender) {
-                (Some(earlier), _) => start.max(earlier.export.at),
-                // Whichever process has the counter, it would have exported it within the last lookback.
-                (None, Some(_)) => start.max(closing.start().minus(closing.lookback)),
-                (None, None) => start,
-            });
+        let has_recent_start =
+            key.start >= self.started_at && key.start > index.latest_evicted_start(key.series);
+        if has_recent_start {
+            return Some(latest_time_of_zero(key, earlier.map(|earlier| earlier.export.at), closing));
+        }
+        if may_have_older_total(entry, index) {
+            return None;
         }
 
         let (time, first) = totals.samples.values_by_time().next()?;
-        // A scrape target that joins others has usually just started. That is no proof, so its first value
-        // is only recorded.
-        let has_joined = earlier_of_sender.is_none()
-            && export.is_some()
-            && key.start == UnixNanos::ZERO
-            && self.exporting_since.is_some_and(|since| since < closing.oldest_live());
-        if has_joined
-            && first.value > Quantity::ZERO
-            && closing.losses.is_complete(&entry.key, closing.has_quota)
-            && !may_have_older_total(entry, index)
-        {
-            self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
-        }
-
-        // Without a usable start time, only the same process's earlier export can show that the counter is
-        // new.
-        let earlier_of_process = earlier_of_process?;
-        if earlier_of_process.has_evicted_counter
-            || may_have_older_total(entry, index)
-            || !is_same_target(earlier_of_process.export, export, entry)
-        {
+        let Some(earlier) = earlier else {
+            // A scrape target that joins others has usually just started. That is no proof, so its first
+            // value is only recorded.
+            let has_joined = export.is_some() && self.is_joining_scrape_target(key, entry, closing);
+            if has_joined && first.value > Quantity::ZERO {
+                self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
+            }
+            return None;
+        };
+        // Only an export of the same process shows that this process did not have the counter yet.
+        let is_same_process = key.sender.is_one_process() && is_same_target(earlier.export, export, entry);
+        if !is_same_process || earlier.has_evicted_counter {
             return None;
         }
         // An exporter can also start to show an old total, so the first value must fit a credible rate.
-        let period =
-            time.to_millis().since(earlier_of_process.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
+        let period = time.to_millis().since(earlier.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
         if first.value > largest_credible_first_value(period) {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
             return None;
         }
-        Some(earlier_of_process.export.at)
+        Some(earlier.export.at)
+    }
+
+    /// Returns whether a stream of a new sender looks like a scrape target that has joined others: it has no
+    /// start time, senders have been exporting for a whole lookback, and no recent loss could have hidden it.
+    fn is_joining_scrape_target(&self, key: &StreamKey, entry: &SeriesEntry, closing: &Closing<'_>) -> bool {
+        key.start == UnixNanos::ZERO
+            && self.exporting_since.is_some_and(|since| since < closing.oldest_live())
+            && closing.losses.is_complete(&entry.key, closing.has_quota)
     }
 
     /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
@@ -501,6 +496,44 @@ fn is_same_target(earlier: Export, current: Option<&Export>, entry: &SeriesEntry
 fn largest_credible_first_value(period: Millis) -> Quantity {
     let seconds = period.as_millis().div_ceil(1_000);
     Quantity::from_u64(seconds.saturating_mul(MAX_FIRST_RATE))
+}
+
+/// Collects what the closing window shows about the sender of one stream. `current` are the exports in that
+/// window, and `history` has the earlier ones. `lost_until` is the end of the series' recent loss, if any.
+fn stream_window<'a>(
+    closing: &'a Closing<'a>,
+    key: &'a StreamKey,
+    lost_until: Option<UnixMillis>,
+    current: &WindowExports,
+    history: &Exports,
+) -> StreamWindow<'a> {
+    StreamWindow {
+        closing,
+        lost_until,
+        key,
+        export: current.get(&key.sender).map(|export| export.at),
+        failed_scrape: history.failed_scrape(key.sender, closing.failed_scrapes),
+        is_paired: history
+            .earlier(key.sender)
+            .is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
+    }
+}
+
+/// Returns the latest time at which a counter with a recent start time is known to have been zero.
+/// `earlier_export` is when its sender last exported without it.
+fn latest_time_of_zero(
+    key: &StreamKey,
+    earlier_export: Option<UnixMillis>,
+    closing: &Closing<'_>,
+) -> UnixMillis {
+    let start = key.start.to_millis();
+    match earlier_export {
+        Some(exported_at) if key.sender.is_one_process() => start.max(exported_at),
+        // Several processes share the identity. The one with the counter would have exported it within the last
+        // lookback.
+        Some(_) => start.max(closing.start().minus(closing.lookback)),
+        None => start,
+    }
 }
 
 #[cfg(test)]

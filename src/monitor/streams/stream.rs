@@ -156,21 +156,30 @@ impl Stream {
     }
 
     /// Applies the window's end marker, if it has one. Prometheus also writes end markers when a scrape
-    /// fails, which does not show that the sender has exited. Also updates whether the stream is unreachable.
+    /// fails, which does not show that the sender has exited. The stream then counts as unreachable, as does a
+    /// slow gauge between its exports.
     pub(super) fn apply_end_marker(&mut self, marker: Option<UnixMillis>, window: &StreamWindow<'_>) {
         let ends_now = !self.has_ended && marker.is_some_and(|marker| marker >= self.newest);
         self.has_ended |= ends_now;
 
+        let was_ended_by_failed_scrape = self.is_unreachable && self.has_ended;
+        let is_scrape_failing =
+            (ends_now || was_ended_by_failed_scrape) && self.has_recent_failed_scrape(window);
+        self.is_unreachable = is_scrape_failing || self.awaits_slow_export(window.closing);
+    }
+
+    /// Returns whether a scrape of the sender has failed since the stream's last sample, and that sample is
+    /// recent enough for the stream to be kept.
+    fn has_recent_failed_scrape(&self, window: &StreamWindow<'_>) -> bool {
         let age = window.closing.end().since(self.newest);
-        let ended_while_unreachable = self.is_unreachable && self.has_ended;
-        let has_failed_since = window.failed_scrape.is_some_and(|failed_at| failed_at > self.newest);
-        let scrapes_fail =
-            (ends_now || ended_while_unreachable) && has_failed_since && age <= SERIES_IDLE_TIMEOUT;
-        // A gauge whose value expires before its next export counts as unreachable until then.
-        let is_merely_slow = !self.is_live(window.closing)
-            && self.may_be_slow_level(window.closing)
-            && self.gaps.iter().any(|gap| !is_overdue(age, gap));
-        self.is_unreachable = scrapes_fail || is_merely_slow;
+        age <= SERIES_IDLE_TIMEOUT && window.failed_scrape.is_some_and(|failed_at| failed_at > self.newest)
+    }
+
+    /// Returns whether the stream is a gauge whose value has expired before its next export is due.
+    fn awaits_slow_export(&self, closing: &Closing<'_>) -> bool {
+        let age = closing.end().since(self.newest);
+        let is_expired_gauge = !self.is_live(closing) && self.may_be_slow_level(closing);
+        is_expired_gauge && self.gaps.iter().any(|gap| !is_overdue(age, gap))
     }
 
     /// Returns whether the stream is a level whose samples may be over a lookback apart.

@@ -66,12 +66,11 @@ impl TurnoverFinder {
             *latest = (*began).max(*latest);
         }
 
-        // A series that has been silent since another of its metric began may have been replaced.
+        // A series that has been silent since another of its metric began may have been replaced. Most windows
+        // have no new series, and so skip this search.
+        let candidates = if self.new.is_empty() { &[] } else { self.certain.as_slice() };
         let mut silent_since = BTreeMap::new();
-        for (series, newest) in self.certain {
-            if latest_start_by_metric.is_empty() {
-                break; // Without a new series, none can have been replaced.
-            }
+        for &(series, newest) in candidates {
             let last_export_end = newest.plus(spread);
             let latest_start = latest_start_by_metric.get(&metric_of(series));
             if latest_start.is_some_and(|start| *start > last_export_end) {

@@ -240,14 +240,8 @@ impl<'a> BatchAssembler<'a> {
         let mut encoded_source = Vec::new();
         push_text(&mut encoded_source, service);
 
-        // All attributes identify the sender, including those of its process.
-        let mut sender_attributes = Vec::new();
-        self.encode_attributes(&mut sender_attributes);
-        let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
-        self.batch.set_context(PointContext::new(
-            SenderId::new(&sender_attributes, is_one_process),
-            PointRole::Exported,
-        ));
+        // This needs the attributes of the sender's process, so it comes before they are removed.
+        self.set_sender();
 
         // The series omits process attributes, or each new process would create new series.
         self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
@@ -258,6 +252,15 @@ impl<'a> BatchAssembler<'a> {
         } else {
             Ok((encoded_source, resource))
         }
+    }
+
+    /// Sets the sender of the points that follow, which all of the current resource's attributes identify.
+    fn set_sender(&mut self) {
+        let mut sender_attributes = Vec::new();
+        self.encode_attributes(&mut sender_attributes);
+        let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
+        let sender = SenderId::new(&sender_attributes, is_one_process);
+        self.batch.set_context(PointContext::new(sender, PointRole::Exported));
     }
 
     /// Replaces the sender that the resource implies, for the points that follow.

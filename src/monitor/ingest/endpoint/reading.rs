@@ -64,26 +64,37 @@ async fn read_to_end(
 ) -> Result<(Bytes, Option<QuotaPermit>), BodyReadError> {
     let mut buffer = BodyBuffer { bytes: Vec::new(), permits: None, budget };
     let mut bytes_read = 0_usize;
-    let mut refusal = None;
+    while let Some(data) = next_data(&mut body).await? {
+        bytes_read = bytes_read.saturating_add(data.len());
+        if let Err(refusal) = buffer.add(&data) {
+            drop((buffer, data)); // Free the memory before the slow drain.
+            discard_rest(body, bytes_read).await?;
+            return Err(refusal);
+        }
+    }
+    Ok((buffer.bytes.into(), buffer.permits))
+}
+
+/// Discards the rest of a body of which `bytes_read` were already read. Gives up once the total exceeds
+/// [`MAX_DRAINED_BYTES`].
+async fn discard_rest(mut body: Body, mut bytes_read: usize) -> Result<(), BodyReadError> {
+    while bytes_read <= MAX_DRAINED_BYTES
+        && let Some(data) = next_data(&mut body).await?
+    {
+        bytes_read = bytes_read.saturating_add(data.len());
+    }
+    Ok(())
+}
+
+/// Returns the body's next chunk of data, or `None` at its end. Skips trailers.
+async fn next_data(body: &mut Body) -> Result<Option<Bytes>, BodyReadError> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| BodyReadError::Broken(error.to_string()))?;
-        let Ok(data) = frame.into_data() else { continue }; // Trailers are ignored.
-        bytes_read = bytes_read.saturating_add(data.len());
-        if refusal.is_none() {
-            refusal = buffer.add(&data).err();
-        }
-        if refusal.is_some() {
-            // Free the memory at once. The rest of the body is only drained.
-            buffer = BodyBuffer { bytes: Vec::new(), permits: None, budget };
-            if bytes_read > MAX_DRAINED_BYTES {
-                break;
-            }
+        if let Ok(data) = frame.into_data() {
+            return Ok(Some(data));
         }
     }
-    match refusal {
-        Some(error) => Err(error),
-        None => Ok((buffer.bytes.into(), buffer.permits)),
-    }
+    Ok(None)
 }
 
 struct BodyBuffer<'a> {

@@ -56,25 +56,41 @@ fn read_resource_metrics<'a>(
     let mut fields = message;
     while let Some(field) = fields.next()? {
         if field.number == RESOURCE_FIELD {
-            let mut resource = field.as_message()?;
-            while let Some(field) = resource.next()? {
-                if field.number == RESOURCE_ATTRIBUTES_FIELD {
-                    read_attribute(field.as_message()?, into)?;
-                }
-            }
+            read_resource_attributes(field.as_message()?, into)?;
         }
     }
     into.end_resource();
     let mut fields = message;
     while let Some(field) = fields.next()? {
         if field.number == SCOPE_METRICS_FIELD {
-            let mut scope = field.as_message()?;
-            into.begin_scope(scope_field(scope, SCOPE_NAME_FIELD), scope_field(scope, SCOPE_VERSION_FIELD));
-            while let Some(field) = scope.next()? {
-                if field.number == METRICS_FIELD {
-                    read_metric(field.as_message()?, into)?;
-                }
-            }
+            read_scope_metrics(field.as_message()?, into)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the attributes of a `Resource` message.
+fn read_resource_attributes<'a>(
+    mut resource: FieldReader<'a>,
+    into: &mut BatchAssembler<'a>,
+) -> Result<(), ProtobufError> {
+    while let Some(field) = resource.next()? {
+        if field.number == RESOURCE_ATTRIBUTES_FIELD {
+            read_attribute(field.as_message()?, into)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a `ScopeMetrics` message: first the name and version of its scope, and then its metrics.
+fn read_scope_metrics<'a>(
+    mut scope: FieldReader<'a>,
+    into: &mut BatchAssembler<'a>,
+) -> Result<(), ProtobufError> {
+    into.begin_scope(scope_field(scope, SCOPE_NAME_FIELD), scope_field(scope, SCOPE_VERSION_FIELD));
+    while let Some(field) = scope.next()? {
+        if field.number == METRICS_FIELD {
+            read_metric(field.as_message()?, into)?;
         }
     }
     Ok(())
@@ -116,9 +132,14 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> R
     }
     into.begin_metric(name);
     into.set_unit(unit);
-    let Some(data) = data else {
-        return Ok(());
-    };
+    match data {
+        Some(data) => read_data_points(data, into),
+        None => Ok(()),
+    }
+}
+
+/// Reads the points in the `data` field of a `Metric` message. The field's number gives the kind of metric.
+fn read_data_points<'a>(data: Field<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     let (temporality, monotonic) = read_shape(data.as_message()?)?;
     let mut points = data.as_message()?;
     while let Some(field) = points.next()? {

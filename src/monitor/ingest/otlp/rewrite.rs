@@ -133,12 +133,7 @@ fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename:
                         }
                     }
                     ("attributes", Value::Array(attributes)) => {
-                        for attribute in attributes {
-                            let key = attribute["key"].as_str().unwrap_or_default().to_owned();
-                            if let Some(text) = attribute.pointer_mut("/value/stringValue") {
-                                rewrite_json_text(text, &|text| (rename.attribute)(&key, text));
-                            }
-                        }
+                        attributes.iter_mut().for_each(|attribute| rewrite_json_attribute(attribute, rename));
                         continue; // Nested attribute values stay unchanged.
                     }
                     _ => {}
@@ -148,6 +143,14 @@ fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename:
         }
         Value::Array(values) => values.iter_mut().for_each(|value| rewrite_json(value, map, rename)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Renames the value of an attribute, if it is a string.
+fn rewrite_json_attribute(attribute: &mut serde_json::Value, rename: &Renamer<'_>) {
+    let key = attribute["key"].as_str().unwrap_or_default().to_owned();
+    if let Some(text) = attribute.pointer_mut("/value/stringValue") {
+        rewrite_json_text(text, &|text| (rename.attribute)(&key, text));
     }
 }
 

@@ -6,7 +6,8 @@ use super::has_counter_suffix;
 use crate::body::assemble::DEFAULT_SERVICE_NAME;
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Condition, Selector, Statistic},
+    policy::{Condition, Indicator, Selector, Statistic},
+    rules::Rules,
 };
 use quorate_types::SourceId;
 
@@ -45,26 +46,7 @@ impl TypeHints {
         let ha_labels = genesis.governance.ha_labels.iter().cloned().collect();
         let mut hints = Self { ha_labels, ..Self::default() };
         for indicator in genesis.indicators() {
-            // REMOTE-8: the name may be that of a histogram or summary, which arrives as `_count` and `_sum`.
-            if matches!(indicator.statistic, Statistic::Mean | Statistic::Increase)
-                && !has_counter_suffix(&indicator.selector.name)
-                && genesis.rules.joins_classic_histograms()
-            {
-                hints.add_histogram(&indicator.selector, "count");
-            }
-            match indicator.statistic {
-                Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => {
-                    hints.add_gauge(&indicator.selector);
-                }
-                Statistic::Increase => hints.add_counter(&indicator.selector),
-                Statistic::P50 | Statistic::P90 | Statistic::P99
-                    if genesis.rules.joins_classic_histograms() =>
-                {
-                    hints.add_histogram(&indicator.selector, "bucket");
-                }
-                // Neither a gauge nor a counter has quantiles.
-                Statistic::P50 | Statistic::P90 | Statistic::P99 => {}
-            }
+            hints.add_indicator(indicator, genesis.rules);
         }
         for policy in &genesis.policies {
             if let Condition::Conservation { outflow, stock, .. } = &policy.condition {
@@ -78,6 +60,28 @@ impl TypeHints {
         }
         hints.drop_redundant_hints(genesis.rules.counters_override_metadata());
         hints
+    }
+
+    /// Adds the metric types that can provide the indicator's statistic.
+    fn add_indicator(&mut self, indicator: &Indicator, rules: Rules) {
+        let Indicator { selector, statistic, .. } = indicator;
+        if rules.joins_classic_histograms() {
+            // REMOTE-8: the name may be that of a histogram or summary, which arrives as `_count` and `_sum`.
+            let may_read_count = matches!(statistic, Statistic::Mean | Statistic::Increase)
+                && !has_counter_suffix(&selector.name);
+            if may_read_count {
+                self.add_histogram(selector, "count");
+            }
+        }
+        match statistic {
+            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => self.add_gauge(selector),
+            Statistic::Increase => self.add_counter(selector),
+            Statistic::P50 | Statistic::P90 | Statistic::P99 if rules.joins_classic_histograms() => {
+                self.add_histogram(selector, "bucket");
+            }
+            // Neither a gauge nor a counter has quantiles.
+            Statistic::P50 | Statistic::P90 | Statistic::P99 => {}
+        }
     }
 
     /// Keeps only the hints that can change a metric's type, because every incoming series is looked up in

@@ -23,35 +23,55 @@ pub(super) fn duplicate_rates(
     if !parts.iter().any(|part| part.freshness == Freshness::Carried && part.seems_ended(closing)) {
         return duplicates;
     }
-    // An expired counter has no part, so it gets an index beyond `parts`. Pairing it keeps its successor from
-    // replacing another counter.
-    let expired = recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
-    let unused_indexes = parts.len()..;
-    let mut ended = BTreeSet::from_iter(expired.zip(unused_indexes));
-    let mut new_workers = BTreeSet::new();
-    let shortest_interval = parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
-    for (index, part) in parts.iter().enumerate() {
-        if part.seems_ended(closing) {
-            ended.insert((part.stream.newest, index));
-        } else if let Some(start) =
-            shortest_interval.and_then(|interval| part.recent_start(interval, closing))
-        {
-            new_workers.insert((start, index));
-        }
-    }
-    for (start, successor) in new_workers {
+    let mut ended = find_ended_counters(parts, recent_times, closing);
+    for (start, successor) in find_new_workers(parts, closing) {
         let stream = parts[successor].stream;
         let Some((at, predecessor)) = nearest_ended(&ended, start, stream.first) else { continue };
         ended.remove(&(at, predecessor));
         if let Some(old) = parts.get(predecessor).filter(|old| old.freshness == Freshness::Carried) {
-            // A first export includes the time before the worker was ready, so the higher rate counts until
-            // the second export.
-            let has_exported_once = stream.first == stream.newest;
-            let is_starting = has_exported_once && parts[successor].rate() < old.rate();
-            duplicates.insert(if is_starting { successor } else { predecessor });
+            let duplicate = if is_warming_up(&parts[successor], old) { successor } else { predecessor };
+            duplicates.insert(duplicate);
         }
     }
     duplicates
+}
+
+/// Returns whether a `new` worker has exported only once, with a lower rate than the `old` one that it replaces.
+/// A first export includes the time before the worker was ready, so the old rate is then the better estimate.
+fn is_warming_up(new: &Part<'_>, old: &Part<'_>) -> bool {
+    let has_exported_once = new.stream.first == new.stream.newest;
+    has_exported_once && new.rate() < old.rate()
+}
+
+/// Returns the time of the last sample and the index of each counter that seems to have ended.
+///
+/// An expired counter has no part, so it gets an index beyond `parts`. Pairing it keeps its successor from
+/// replacing another counter.
+fn find_ended_counters(
+    parts: &[Part<'_>],
+    recent_times: &[UnixMillis],
+    closing: &Closing<'_>,
+) -> BTreeSet<(UnixMillis, usize)> {
+    let expired = recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
+    let unused_indexes = parts.len()..;
+    let mut ended = BTreeSet::from_iter(expired.zip(unused_indexes));
+    for (index, part) in parts.iter().enumerate() {
+        if part.seems_ended(closing) {
+            ended.insert((part.stream.newest, index));
+        }
+    }
+    ended
+}
+
+/// Returns the start time and the index of each worker that started recently and has not ended. The result is
+/// empty while no sender's export interval is known.
+fn find_new_workers(parts: &[Part<'_>], closing: &Closing<'_>) -> BTreeSet<(UnixMillis, usize)> {
+    let intervals = parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback));
+    let Some(shortest_interval) = intervals.min() else { return BTreeSet::new() };
+    let running = parts.iter().enumerate().filter(|(_, part)| !part.seems_ended(closing));
+    running
+        .filter_map(|(index, part)| Some((part.recent_start(shortest_interval, closing)?, index)))
+        .collect()
 }
 
 /// Returns the counter that ended nearest to a worker's `start`, among those that ended before the worker's
