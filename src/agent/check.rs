@@ -20,6 +20,7 @@ use crate::{
     state_file::SavedTrust,
     worker::build_probe_plan,
 };
+use quorate_api::patterns::ServedPattern;
 use quorate_documents::{root::Roots, roster::RosterEntry};
 use quorate_runtime::causes::error_chain;
 use quorate_types::{KeyId, Shard, TargetId};
@@ -157,17 +158,7 @@ impl Binding<'_> {
         let owner = &entry.owner;
         let is_bound = entry.agents.contains(&key);
         if self.owners.as_ref().is_some_and(|owners| !owners.contains(owner)) {
-            let detail = format!("belongs to {owner}, whose targets this agent does not serve");
-            // A pattern may cover the targets of several owners, each of which runs its own agent.
-            let is_left_to_another_agent = !is_bound && matches!(self.scope, CheckScope::Fleet);
-            return if is_left_to_another_agent {
-                CheckResult::passed(CheckKind::Binding, target, detail).with_outcome(CheckOutcome::Skipped)
-            } else {
-                failed(
-                    &detail,
-                    "correct `owner` in the configuration file, or if it is not set, delete `owners` in the state directory",
-                )
-            };
+            return self.check_foreign_target(target, owner, is_bound);
         }
         if let CheckScope::Target(_, Some(configured_shard)) = self.scope
             && *configured_shard != shard
@@ -181,6 +172,20 @@ impl Binding<'_> {
             );
             failed(&format!("key {key} is not bound"), &next)
         }
+    }
+
+    /// Returns the result for a target whose `owner` the agent does not serve. `is_bound` is whether the agent's
+    /// key is bound to the target.
+    fn check_foreign_target(&self, target: &TargetId, owner: &str, is_bound: bool) -> CheckResult {
+        let detail = format!("belongs to {owner}, whose targets this agent does not serve");
+        // A pattern may cover the targets of several owners, each of which runs its own agent.
+        let is_left_to_another_agent = !is_bound && matches!(self.scope, CheckScope::Fleet);
+        if is_left_to_another_agent {
+            return CheckResult::passed(CheckKind::Binding, target, detail)
+                .with_outcome(CheckOutcome::Skipped);
+        }
+        let next = "correct `owner` in the configuration file, or if it is not set, delete `owners` in the state directory";
+        CheckResult::failed(CheckKind::Binding, target, detail, next)
     }
 
     /// For each pattern that the agent's key is bound to, checks that an engine lists its objects. Reports a
@@ -198,19 +203,7 @@ impl Binding<'_> {
                     name,
                     format_args!("key {} is bound", self.key),
                 ));
-                results.push(match list_objects(listers, &pattern).await {
-                    Ok(objects) => CheckResult::passed(
-                        CheckKind::Engine,
-                        name,
-                        format_args!("the engine lists {} objects for {name}", objects.len()),
-                    ),
-                    Err(error) => CheckResult::failed(
-                        CheckKind::Engine,
-                        name,
-                        error_chain(&error),
-                        "see docs/fleets.md",
-                    ),
-                });
+                results.push(check_listing(listers, &pattern).await);
             } else if has_engine() && serves_owner {
                 let next = format!(
                     "an operator of {} runs `quorate agent enroll --target '{name}' --agent-key FILE.pub`",
@@ -238,5 +231,18 @@ impl Binding<'_> {
         Some(
             CheckResult::failed(CheckKind::Targets, target, detail, next).with_outcome(CheckOutcome::Warning),
         )
+    }
+}
+
+/// Checks that one of the agent's engines can list the pattern's objects.
+async fn check_listing(listers: &[EngineLister], pattern: &ServedPattern) -> CheckResult {
+    let name = &pattern.names.target;
+    match list_objects(listers, pattern).await {
+        Ok(objects) => CheckResult::passed(
+            CheckKind::Engine,
+            name,
+            format_args!("the engine lists {} objects for {name}", objects.len()),
+        ),
+        Err(error) => CheckResult::failed(CheckKind::Engine, name, error_chain(&error), "see docs/fleets.md"),
     }
 }

@@ -185,7 +185,8 @@ impl HeadFollower {
         let have_enough_responded = round.answered >= context.replicas.required_responses();
         // Too few replicas serve this epoch, and one sent a head of a later one, so the cluster may have
         // moved on.
-        if signals.has_newer_epoch && !have_enough_responded && self.switch_to_next_root().await? {
+        let may_be_in_old_epoch = signals.has_newer_epoch && !have_enough_responded;
+        if may_be_in_old_epoch && self.switch_to_next_root().await? {
             return Ok(true);
         }
         if context.replicas.is_key_refused(&round) {
@@ -197,14 +198,7 @@ impl HeadFollower {
             context.halt_on_contradiction(*proof)?;
             return Ok(false);
         }
-        // A single-target agent has polled a shard that lacks its target, so it must search all shards.
-        if signals.is_wrong_guess
-            && let HeadSubscription::Target { target, shard, .. } = &self.subscription
-        {
-            let why =
-                format!("shard {shard} does not contain target {target}: waiting for a head that lists it");
-            self.subscription = HeadSubscription::Search(target.clone());
-            context.emit(None, AgentEvent::Idle { why }).await?;
+        if signals.is_wrong_guess && self.search_all_shards().await? {
             return Ok(true);
         }
         // Without f + 1 responses, all heads could come from faulty replicas that withhold a newer one.
@@ -213,6 +207,16 @@ impl HeadFollower {
         } else {
             Ok(false)
         }
+    }
+
+    /// Makes a single-target agent search all shards, after it has polled one that lacks its target. Returns whether
+    /// the subscription has changed.
+    async fn search_all_shards(&mut self) -> Result<bool, AgentError> {
+        let HeadSubscription::Target { target, shard, .. } = &self.subscription else { return Ok(false) };
+        let why = format!("shard {shard} does not contain target {target}: waiting for a head that lists it");
+        self.subscription = HeadSubscription::Search(target.clone());
+        self.context.emit(None, AgentEvent::Idle { why }).await?;
+        Ok(true)
     }
 
     /// Drops every shard's head, so that no plan is applied. It also restarts the timers after which the
@@ -348,22 +352,12 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
     fn listed_targets(head: &Head) -> impl Iterator<Item = &TargetId> {
         head.targets.iter().map(|entry| &entry.target)
     }
-    let stored_head = |shard: &Shard| Some(view.shards.get(shard)?.head.as_ref()?.document());
     let have_targets_changed =
-        stored_head(&head.shard).is_none_or(|before| !listed_targets(before).eq(listed_targets(head)));
-    let is_new_in_shard = |target: &&TargetId| {
-        let Some(recorded_shard) = view.target_shards.get(*target) else { return true };
-        if *recorded_shard == head.shard {
-            return false;
-        }
-        // AGENT-12: a removed target may return in another shard, whose head can arrive first. The target
-        // moves here unless its recorded shard has an equally recent or newer head that still lists it.
-        let stays_in_recorded_shard = stored_head(recorded_shard)
-            .is_some_and(|other| other.time >= head.time && find_head_entry(other, target).is_some());
-        !stays_in_recorded_shard
-    };
-    let added: Vec<_> =
-        listed_targets(head).filter(is_new_in_shard).map(|target| (target.clone(), head.shard)).collect();
+        stored_head(view, head.shard).is_none_or(|before| !listed_targets(before).eq(listed_targets(head)));
+    let added: Vec<_> = listed_targets(head)
+        .filter(|target| joins_shard(view, head, target))
+        .map(|target| (target.clone(), head.shard))
+        .collect();
     if have_targets_changed || !added.is_empty() {
         // A new revision makes the supervisor start workers for new targets.
         view.revision += 1;
@@ -375,6 +369,23 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
         view.target_shards.retain(|target, shard| *shard != head.shard || listed.contains(target));
     }
     have_targets_changed
+}
+
+/// Returns whether `target`, which `head` lists, is new or has moved to the head's shard from another one.
+fn joins_shard(view: &AgentView, head: &Head, target: &TargetId) -> bool {
+    let Some(&recorded_shard) = view.target_shards.get(target) else { return true };
+    if recorded_shard == head.shard {
+        return false;
+    }
+    // AGENT-12: a removed target may return in another shard, whose head can arrive first. The target
+    // moves here unless its recorded shard has an equally recent or newer head that still lists it.
+    let stays_in_recorded_shard = stored_head(view, recorded_shard)
+        .is_some_and(|other| other.time >= head.time && find_head_entry(other, target).is_some());
+    !stays_in_recorded_shard
+}
+
+fn stored_head(view: &AgentView, shard: Shard) -> Option<&Head> {
+    Some(view.shards.get(&shard)?.head.as_ref()?.document())
 }
 
 struct HeadResponseValidator<'a> {
@@ -409,34 +420,43 @@ impl HeadResponseValidator<'_> {
                 ));
             }
         };
-        // The mark identifies the newest head of this shard that the agent has accepted.
-        let mark = self.high_water_mark(trust.shard);
-        let admitted = admit_head(trust, mark, &envelope).or_else(|refusal| {
-            // AGENT-12: if this head lacks the target, but an earlier one listed it, then the target has been
-            // removed, and the head is still valid.
-            let lacks_target = matches!(refusal, HeadRefusal::NotNamed(_));
-            if lacks_target && mark.is_some() {
-                check_high_water_mark(mark, verify_head(&trust.roots, &envelope)?)
-            } else {
-                Err(refusal)
-            }
-        });
-        let received = match admitted {
+        match self.admit_target_head(trust, &envelope) {
             Ok(head) if head.document().number > self.current_request.known_head_number(trust.shard) => {
-                return HeadValidation::Admitted(vec![head]);
+                HeadValidation::Admitted(vec![head])
             }
             // The head is the same as the agent's, or older.
-            Ok(head) => head.document().number,
-            Err(HeadRefusal::GoneBack { got: received, .. }) => received,
+            Ok(head) => self.classify_old_head(trust.shard, head.document().number),
+            Err(HeadRefusal::GoneBack { got, .. }) => self.classify_old_head(trust.shard, got),
+            // The target is in another shard, which is not the replica's fault.
             Err(HeadRefusal::NotNamed(_)) if is_guess => {
                 self.signals.is_wrong_guess = true;
-                return HeadValidation::NoNews;
+                HeadValidation::NoNews
             }
-            Err(refusal) => return self.reject_head(refusal),
-        };
-        // An old head is a fault only if the agent already had it when it sent the request. The response may
-        // be to the request of an earlier round (`original_request`).
-        let requested_after = self.original_request.known_head_number(trust.shard);
+            Err(refusal) => self.reject_head(refusal),
+        }
+    }
+
+    /// Verifies a head for a single-target agent. The head must list the target, unless an earlier head did.
+    fn admit_target_head(
+        &self,
+        trust: &TrustConfig,
+        envelope: &[u8],
+    ) -> Result<Certified<Head>, HeadRefusal> {
+        // The mark identifies the newest head of this shard that the agent has accepted.
+        let mark = self.high_water_mark(trust.shard);
+        match admit_head(trust, mark, envelope) {
+            // AGENT-12: an earlier head listed the target, so it has been removed, and this head is still valid.
+            Err(HeadRefusal::NotNamed(_)) if mark.is_some() => {
+                check_high_water_mark(mark, verify_head(&trust.roots, envelope)?)
+            }
+            result => result,
+        }
+    }
+
+    /// Classifies a head that is no newer than the agent's. It is a fault only if the agent already had it when it
+    /// sent the request, which may have been in an earlier round.
+    fn classify_old_head(&self, shard: Shard, received: HeadNumber) -> HeadValidation<CertifiedHeads> {
+        let requested_after = self.original_request.known_head_number(shard);
         if received > requested_after {
             HeadValidation::NoNews
         } else {

@@ -116,21 +116,7 @@ impl AgentStatusHandle {
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
-        let mut targets = BTreeMap::new();
-        let mut engines = BTreeMap::<String, DependencyStatus>::new();
-        let snapshot = self.lock_targets().clone();
-        for (name, (mut target_status, dependency)) in snapshot {
-            // Each target has its own circuit breaker. They are merged into one status for each engine.
-            if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
-                target_status.trouble = target_status.trouble.or_else(|| error_if_down(&dependency));
-                engines
-                    .entry(dependency.name.clone())
-                    .and_modify(|engine| merge_into_engine(engine, &dependency))
-                    .or_insert(dependency);
-            }
-            targets.insert(name, target_status);
-        }
-
+        let (targets, engines) = self.target_and_engine_statuses();
         let replicas: Vec<SharedCircuitBreaker> = replicas.borrow().breakers().cloned().collect();
         let responding = replicas.iter().filter(|replica| !replica.is_down()).count();
         let mut reasons = Vec::new();
@@ -158,6 +144,28 @@ impl AgentStatusHandle {
             edges: replicas.iter().map(SharedCircuitBreaker::status).chain(engines.into_values()).collect(),
             targets,
         }
+    }
+
+    /// Returns the status of each target, and the status of each engine by its name.
+    fn target_and_engine_statuses(
+        &self,
+    ) -> (BTreeMap<TargetId, AgentTargetStatus>, BTreeMap<String, DependencyStatus>) {
+        let mut targets = BTreeMap::new();
+        let mut engines = BTreeMap::<String, DependencyStatus>::new();
+        let snapshot = self.lock_targets().clone();
+        for (name, (mut target_status, dependency)) in snapshot {
+            // Each target has its own circuit breaker. They are merged into one status for each engine.
+            if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
+                target_status.trouble = target_status.trouble.or_else(|| error_if_down(&dependency));
+                engines
+                    .entry(dependency.name.clone())
+                    .and_modify(|engine| merge_into_engine(engine, &dependency))
+                    .or_insert(dependency);
+            }
+            targets.insert(name, target_status);
+        }
+
+        (targets, engines)
     }
 
     /// Returns the router for the status endpoints. `/metrics` also includes the HTTP listener's metrics.

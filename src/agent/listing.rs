@@ -93,32 +93,57 @@ impl ObjectReporter<'_> {
     async fn run(mut self) -> ! {
         loop {
             let started = Instant::now();
-            let is_sent = self.send_lists().await.is_some();
-            let delay = if is_sent { Duration::from_millis(LIST_INTERVAL.as_millis()) } else { RETRY_DELAY };
+            let delay = match self.send_lists().await {
+                NextListing::AfterInterval => Duration::from_millis(LIST_INTERVAL.as_millis()),
+                NextListing::Early => RETRY_DELAY,
+            };
             tokio::time::sleep_until(started + delay).await;
         }
     }
 
     /// Lists the engine's objects for each pattern that this agent serves, and sends the lists to the
-    /// replicas. Returns `None` if the caller should retry early, because the patterns are unknown or a list
-    /// was not accepted.
-    async fn send_lists(&mut self) -> Option<()> {
+    /// replicas. Returns when to do so again.
+    async fn send_lists(&mut self) -> NextListing {
         let context = self.context;
-        let targets = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
+        let Some(targets) = self.wait_for_targets().await else { return NextListing::Early };
         let fetched = context.replicas.fetch_patterns().await;
         let is_connected = fetched.is_some();
         // During an outage of the replicas, keep listing the last known patterns, because the workers need
         // the lists too.
         let all_patterns = match fetched {
             Some(patterns) => patterns,
-            None if self.patterns.is_empty() => return None,
+            None if self.patterns.is_empty() => return NextListing::Early,
             None => self.patterns.clone(),
         };
         self.patterns.clone_from(&all_patterns);
 
+        let by_scope = self.group_own_patterns(&all_patterns).await;
+        let sending = by_scope.into_iter().map(|(lister, patterns)| {
+            list_and_send(context, &self.listers[lister], patterns, &all_patterns, &targets)
+        });
+        let mut are_all_sent = true;
+        for (list, is_sent) in join_all(sending).await.into_iter().flatten() {
+            self.log_new_error(&list.pattern, list.error).await;
+            are_all_sent &= is_sent;
+        }
+        // An outage of the replicas must not make the agent list its engine more often.
+        if is_connected && !are_all_sent { NextListing::Early } else { NextListing::AfterInterval }
+    }
+
+    /// Waits for the rosters of all shards, and returns the cluster's targets.
+    async fn wait_for_targets(&self) -> Option<KnownTargets> {
+        Some(known_targets(&*self.context.view.subscribe().wait_for(has_all_rosters).await.ok()?))
+    }
+
+    /// Groups this reporter's patterns by kind of object and namespace, so that each group needs one listing.
+    /// Returns each group with the index of its lister. Warns about patterns that no engine serves.
+    async fn group_own_patterns<'p>(
+        &mut self,
+        all_patterns: &'p [ServedPattern],
+    ) -> Vec<(usize, Vec<&'p ServedPattern>)> {
+        let context = self.context;
         let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
         let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
-        // Group the patterns by engine, kind of object and namespace, so that each group needs one listing.
         let mut by_scope: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
         for pattern in all_patterns.iter().filter(is_own) {
             let engine = self.listers.iter().position(|lister| lister.serves(pattern));
@@ -140,17 +165,7 @@ impl ObjectReporter<'_> {
             }
         }
 
-        let sending = by_scope.into_iter().map(|((lister, _), patterns)| {
-            list_and_send(context, &self.listers[lister], patterns, &all_patterns, &targets)
-        });
-        let mut are_all_sent = true;
-        for (list, is_sent) in join_all(sending).await.into_iter().flatten() {
-            self.log_new_error(&list.pattern, list.error).await;
-            are_all_sent &= is_sent;
-        }
-        // An outage of the replicas must not make the agent list its engine more often.
-        let should_retry_early = is_connected && !are_all_sent;
-        if should_retry_early { None } else { Some(()) }
+        by_scope.into_iter().map(|((lister, _), patterns)| (lister, patterns)).collect()
     }
 
     /// Warns about a pattern's listing error unless it is the same as last time. `None` means that the
@@ -165,6 +180,13 @@ impl ObjectReporter<'_> {
         }
         self.errors.insert(pattern.to_owned(), error);
     }
+}
+
+/// The time at which an [`ObjectReporter`] lists its engine again.
+enum NextListing {
+    AfterInterval,
+    /// The patterns are unknown, or a list was not accepted.
+    Early,
 }
 
 /// Lists the engine's objects, compares them with each pattern's members, and sends the results to the

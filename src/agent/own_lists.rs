@@ -10,10 +10,10 @@ use std::{
 use quorate_documents::object_list::{LIST_LIFETIME, ObjectList};
 use quorate_types::{Millis, TargetId};
 
-/// The members that the newest complete list of each pattern has missed.
+/// For each pattern, the members that the engine's newest complete list does not contain.
 pub(crate) type MissingMembers = BTreeMap<String, BTreeSet<TargetId>>;
 
-/// It is `None` if the agent lists no engine.
+/// The results of the agent's own attempts to list each pattern. Contains `None` if the agent lists no engine.
 #[derive(Debug, Default)]
 pub(crate) struct OwnLists(Mutex<Option<Attempts>>);
 
@@ -30,42 +30,56 @@ impl OwnLists {
         *self.lock() = Some(Attempts { times: BTreeMap::new(), missing });
     }
 
-    /// Records an attempt to list a pattern, with the list that it produced, if any. Returns the missing
-    /// members of all patterns if they have changed, so that the caller can save them.
+    /// Records an attempt to list a pattern. `list` is the engine's objects compared with the pattern's members, if
+    /// the attempt got that far. Returns the missing members of all patterns if they have changed, so that the
+    /// caller can save them.
     pub(crate) fn record(
         &self,
         pattern: &str,
         list: Option<&ObjectList>,
         now: Millis,
     ) -> Option<MissingMembers> {
-        let mut attempts = self.lock();
+        let mut guard = self.lock();
         // Nothing is tracked in an agent that does not list its engines.
-        let Attempts { times, missing } = attempts.as_mut()?;
-        times.insert(pattern.to_owned(), now);
-        // A failed or empty list does not show that any member is gone, so the earlier result stays.
-        let complete = list.filter(|list| list.error.is_none() && list.listed > 0)?;
-        let earlier = missing.remove(pattern).unwrap_or_default();
-        if !complete.missing.is_empty() {
-            missing.insert(pattern.to_owned(), complete.missing.clone());
+        let attempts = guard.as_mut()?;
+        attempts.times.insert(pattern.to_owned(), now);
+
+        let list = list?;
+        if list.error.is_some() || list.listed == 0 {
+            return None; // A failed or empty list does not show that any member is gone.
         }
-        (earlier != complete.missing).then(|| missing.clone())
+        let has_changed = attempts.replace_missing(pattern, &list.missing);
+        has_changed.then(|| attempts.missing.clone())
     }
 
-    /// Returns whether the newest complete list of a pattern has missed this member.
+    /// Returns whether this member is missing from the newest complete list of its pattern.
     pub(crate) fn lacks(&self, pattern: &str, member: &TargetId) -> bool {
         let attempts = self.lock();
         let missing = attempts.as_ref().and_then(|attempts| attempts.missing.get(pattern));
         missing.is_some_and(|missing| missing.contains(member))
     }
 
-    /// Returns whether the members of a pattern must wait for an attempt to list it.
+    /// Returns whether a pattern's members must wait, because the agent has not tried to list it within
+    /// [`LIST_LIFETIME`].
     pub(crate) fn is_due(&self, pattern: &str, now: Millis) -> bool {
-        let is_old = |at: &Millis| now > at.plus(LIST_LIFETIME);
-        self.lock().as_ref().is_some_and(|attempts| attempts.times.get(pattern).is_none_or(is_old))
+        let guard = self.lock();
+        let Some(attempts) = guard.as_ref() else { return false };
+        attempts.times.get(pattern).is_none_or(|attempted_at| now > attempted_at.plus(LIST_LIFETIME))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Attempts>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Attempts {
+    /// Replaces the missing members of `pattern`, and returns whether they have changed.
+    fn replace_missing(&mut self, pattern: &str, members: &BTreeSet<TargetId>) -> bool {
+        let previous = self.missing.remove(pattern).unwrap_or_default();
+        if !members.is_empty() {
+            self.missing.insert(pattern.to_owned(), members.clone());
+        }
+        previous != *members
     }
 }
 

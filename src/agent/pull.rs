@@ -273,6 +273,15 @@ struct HeadPollResponse {
 }
 
 impl PendingHeadRequests {
+    /// Cancels the pending requests if they are for other shards than `request`, because their responses must
+    /// not count for it.
+    async fn cancel_if_for_other_shards(&mut self, request: &HeadPollRequest) {
+        if self.shards.as_ref() != Some(&request.shards) {
+            self.responses.shutdown().await;
+            *self = Self { shards: Some(request.shards.clone()), ..Self::default() };
+        }
+    }
+
     /// Waits for the next response. Returns `None` if no request is in flight.
     async fn next(&mut self) -> Option<HeadPollResponse> {
         match self.responses.join_next().await? {
@@ -469,14 +478,7 @@ impl AgentReplicaClient {
         current_request: &Arc<HeadPollRequest>,
         mut admit: impl FnMut(&[Envelope], &HeadPollRequest) -> HeadValidation<T>,
     ) -> RequestRoundResult<T> {
-        // Cancel requests for other shards, because their responses must not count for these.
-        if pending.shards.as_ref() != Some(&current_request.shards) {
-            pending.responses.shutdown().await;
-            *pending = PendingHeadRequests {
-                shards: Some(current_request.shards.clone()),
-                ..PendingHeadRequests::default()
-            };
-        }
+        pending.cancel_if_for_other_shards(current_request).await;
         for peer in &self.endpoints().heads {
             self.send_head_request(pending, peer, current_request);
         }
@@ -484,13 +486,8 @@ impl AgentReplicaClient {
         while round.answered < self.required_responses()
             && let Some(HeadPollResponse { peer, has_recovered, request, response }) = pending.next().await
         {
-            // If one replica is back, the outage may be over, so retry the others without waiting for their
-            // backoff.
             if has_recovered {
-                for other in self.endpoints().heads.iter().filter(|other| other.address != peer.address) {
-                    other.breaker.end_backoff();
-                    self.send_head_request(pending, other, current_request);
-                }
+                self.retry_other_replicas(pending, &peer.address, current_request);
             }
             let replica = Arc::clone(&peer.address);
             if response.as_ref().is_ok_and(|response| response.status == StatusCode::UNAUTHORIZED) {
@@ -517,6 +514,20 @@ impl AgentReplicaClient {
             }
         }
         round
+    }
+
+    /// Requests heads from all replicas but `recovered`, without waiting for their backoff. If one replica is
+    /// back, the outage may be over.
+    fn retry_other_replicas(
+        &self,
+        pending: &mut PendingHeadRequests,
+        recovered: &str,
+        request: &Arc<HeadPollRequest>,
+    ) {
+        for other in self.endpoints().heads.iter().filter(|other| *other.address != *recovered) {
+            other.breaker.end_backoff();
+            self.send_head_request(pending, other, request);
+        }
     }
 
     /// Sends a request for heads to one replica, unless an earlier request to it is still in flight or it is

@@ -48,23 +48,29 @@ pub(crate) async fn report_states(context: &AgentContext) -> ! {
             targets = observations.lock().all.keys().cloned().collect();
         }
 
-        let mut is_accepted = true;
-        for batch in Vec::from_iter(targets).chunks(MAX_REPORTED_TARGETS) {
-            let Some(new_targets_by_replica) = send_observations(context, batch).await else {
-                is_accepted = false;
-                continue;
-            };
-            // A replica submits a report to consensus only if every entry is new to it, so send each one a
-            // report of just those entries.
-            for new_targets in new_targets_by_replica {
-                is_accepted &= send_observations(context, &new_targets).await.is_some();
-            }
-        }
+        let is_accepted = send_in_batches(context, &Vec::from_iter(targets)).await;
         // Single reports are not retried. An early full report makes up for them.
         if !is_accepted {
             full_report_at = full_report_at.min(Instant::now() + REPORT_RETRY_DELAY);
         }
     }
+}
+
+/// Reports the states of `targets`, and returns whether enough replicas accepted every report.
+async fn send_in_batches(context: &AgentContext, targets: &[TargetId]) -> bool {
+    let mut is_accepted = true;
+    for batch in targets.chunks(MAX_REPORTED_TARGETS) {
+        let Some(new_targets_by_replica) = send_observations(context, batch).await else {
+            is_accepted = false;
+            continue;
+        };
+        // A replica submits a report to consensus only if every entry is new to it, so send each one a
+        // report of just those entries.
+        for new_targets in new_targets_by_replica {
+            is_accepted &= send_observations(context, &new_targets).await.is_some();
+        }
+    }
+    is_accepted
 }
 
 /// Sends the engine errors that still apply to the replicas, up to a limit. Failed changes come before failed

@@ -77,33 +77,31 @@ struct RosterTask<'a> {
 impl RosterTask<'_> {
     /// Returns the shards whose roster (their targets' owners and agent keys) must be fetched now.
     fn shards_to_fetch(&self, view: &AgentView) -> Vec<DueRoster> {
-        let heads = || {
-            view.shards.iter().filter_map(|(shard, shard_view)| {
-                Some((*shard, shard_view, shard_view.head.as_ref()?.document()))
-            })
-        };
-        // Before rules version 3, a head has no roster digest, so it does not show a change of keys or
-        // owners. Such rosters are polled instead: one every third of `stale_after`, the least recently
-        // fetched first.
-        let poll_interval = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
-        let has_fetched_recently =
-            self.fetched.values().any(|fetched_at| fetched_at.elapsed() < poll_interval);
-        let shard_to_poll = if has_fetched_recently {
-            None
-        } else {
-            let without_digest =
-                heads().filter(|(_, _, head)| head.roster.is_none()).map(|(shard, ..)| shard);
-            without_digest.min_by_key(|shard| self.fetched.get(shard))
-        };
-
+        let shard_to_poll = self.shard_to_poll(view);
         let mut due = Vec::new();
-        for (shard, shard_view, head) in heads() {
+        for (&shard, shard_view) in &view.shards {
+            let Some(head) = &shard_view.head else { continue };
             if !shard_view.is_roster_confirmed() || shard_to_poll == Some(shard) {
+                let head = head.document();
                 let targets = head.targets.iter().map(|entry| entry.target.clone()).collect();
                 due.push(DueRoster { shard, digest: head.roster, targets });
             }
         }
         due
+    }
+
+    /// Returns the shard whose roster is due for a poll. Before rules version 3, a head has no roster digest, so
+    /// it does not show a change of keys or owners. Such rosters are polled instead: one every third of
+    /// `stale_after`, the least recently fetched first.
+    fn shard_to_poll(&self, view: &AgentView) -> Option<Shard> {
+        let poll_interval = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
+        if self.fetched.values().any(|fetched_at| fetched_at.elapsed() < poll_interval) {
+            return None;
+        }
+        let without_digest = view.shards.iter().filter(|(_, shard_view)| {
+            shard_view.head.as_ref().is_some_and(|head| head.document().roster.is_none())
+        });
+        without_digest.map(|(shard, _)| *shard).min_by_key(|shard| self.fetched.get(shard))
     }
 
     /// Fetches a shard's roster (its targets' owners and agent keys), saves it, and shares it with the
@@ -140,30 +138,14 @@ impl RosterTask<'_> {
         };
 
         let is_current = true;
-        let mut roster = ShardRoster::new(roster, is_current);
+        let roster = ShardRoster::new(roster, is_current);
         let is_new = roster.digest != previous.digest || roster.is_unsupported != previous.is_unsupported;
         // A fleet agent needs the saved roster to find its targets if it restarts during an outage.
         if is_new && context.scope == AgentScope::Many {
             context.paths.save_roster(shard, roster.roster.as_deref())?;
         }
-        context.view.send_if_modified(|view| {
-            let Some(shard_view) = view.shards.get_mut(&shard) else { return false };
-            // A newer head may have arrived during the request.
-            let listed_now =
-                shard_view.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
-            roster.is_current = listed_now.eq(&targets);
-            let has_news = is_new || !shard_view.is_roster_confirmed();
-            // A head without a roster digest has no `stale_after` either, so the roster provides it.
-            if digest.is_none() {
-                view.stale_after = roster.stale_after().or(view.stale_after);
-            }
-            shard_view.roster = roster;
-            // A new revision makes the supervisor reconsider which targets to serve.
-            if has_news {
-                view.revision += 1;
-            }
-            has_news
-        });
+        let requested = DueRoster { shard, digest, targets };
+        context.view.send_if_modified(|view| requested.store(view, roster, is_new));
         Ok(true)
     }
 
@@ -214,5 +196,28 @@ impl RosterTask<'_> {
         }
         self.active_warnings = warnings;
         Ok(())
+    }
+}
+
+impl DueRoster {
+    /// Stores the fetched roster in `view`, and returns whether the workers must be notified. `is_new` is whether
+    /// it differs from the previous roster.
+    fn store(&self, view: &mut AgentView, mut roster: ShardRoster, is_new: bool) -> bool {
+        let Some(shard_view) = view.shards.get_mut(&self.shard) else { return false };
+        // A newer head may have arrived during the request.
+        let listed_now =
+            shard_view.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
+        roster.is_current = listed_now.eq(&self.targets);
+        let has_news = is_new || !shard_view.is_roster_confirmed();
+        // A head without a roster digest has no `stale_after` either, so the roster provides it.
+        if self.digest.is_none() {
+            view.stale_after = roster.stale_after().or(view.stale_after);
+        }
+        shard_view.roster = roster;
+        // A new revision makes the supervisor reconsider which targets to serve.
+        if has_news {
+            view.revision += 1;
+        }
+        has_news
     }
 }

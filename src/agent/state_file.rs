@@ -15,7 +15,6 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -428,26 +427,8 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Roots::new(pinned.clone())),
         Err(error) => return Err(refused(error.to_string())),
     };
-    let envelopes: Vec<Envelope> = from_strict_json(&text).map_err(|error| refused(error.to_string()))?;
-    let mut envelopes = envelopes.iter().map(Envelope::to_json);
-    let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
-    let mut roots =
-        Roots::new(VerifiedRoot::verify_pinned(&first).map_err(|error| refused(error.to_string()))?);
-
-    let is_pinned = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
-    for next in envelopes {
-        let Err(error) = roots.append_successor(&next) else { continue };
-        // This root is not signed as the successor of the previous one. That is valid only if an operator
-        // pinned it in an earlier run, and so skipped some epochs.
-        let once_pinned = VerifiedRoot::verify_pinned(&next).ok().filter(|root| is_later(root, &roots));
-        let once_pinned = once_pinned.ok_or_else(|| refused(error.to_string()))?;
-        // No signatures link that root to the chain, so it must not overrule the one that is pinned now.
-        if roots.iter().any(is_pinned) {
-            break;
-        }
-        roots.push(once_pinned);
-    }
-    if roots.iter().any(is_pinned) {
+    let mut roots = parse_saved_roots(&text, pinned, refused)?;
+    if contains_root(&roots, pinned) {
         return Ok(roots);
     }
 
@@ -461,6 +442,37 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
         return Ok(Roots::new(pinned.clone()));
     }
     Err(refused("the pinned root (--root or `root_file`) is not among the roots in this file".to_owned()))
+}
+
+/// Parses and verifies the saved chain of roots. `refused` creates the error for an invalid file.
+fn parse_saved_roots(
+    text: &[u8],
+    pinned: &VerifiedRoot,
+    refused: impl Fn(String) -> StateFileError,
+) -> Result<Roots, StateFileError> {
+    let envelopes: Vec<Envelope> = from_strict_json(text).map_err(|error| refused(error.to_string()))?;
+    let mut envelopes = envelopes.iter().map(Envelope::to_json);
+    let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
+    let mut roots =
+        Roots::new(VerifiedRoot::verify_pinned(&first).map_err(|error| refused(error.to_string()))?);
+
+    for next in envelopes {
+        let Err(error) = roots.append_successor(&next) else { continue };
+        // This root is not signed as the successor of the previous one. That is valid only if an operator
+        // pinned it in an earlier run, and so skipped some epochs.
+        let once_pinned = VerifiedRoot::verify_pinned(&next).ok().filter(|root| is_later(root, &roots));
+        let once_pinned = once_pinned.ok_or_else(|| refused(error.to_string()))?;
+        if contains_root(&roots, pinned) {
+            // No signatures link the earlier pin to the chain, so it must not overrule the current pin.
+            break;
+        }
+        roots.push(once_pinned);
+    }
+    Ok(roots)
+}
+
+fn contains_root(roots: &Roots, wanted: &VerifiedRoot) -> bool {
+    roots.iter().any(|root| root.committee().root() == wanted.committee().root())
 }
 
 /// Returns whether `root` is of the same cluster as the chain, and of a later epoch.

@@ -34,36 +34,12 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
     stop: impl Future<Output = ()>,
 ) -> Result<(), AgentError> {
     let context = Arc::clone(follower.context());
-    let start_shutdown = || context.halt.send_modify(|halt| halt.is_shutting_down = true);
-    let mut work = Box::pin(async {
-        let mut workers = Workers::new();
-        let mut result = tokio::select! {
-            biased;
-            result = run_workers(&context, &mut workers, workers_for) => result,
-            result = run_head_follower(&mut follower) => result,
-            result = refresh_rosters(&context) => result,
-            never = report_states(&context) => never,
-        };
-        // In a single-target agent, the worker emits this event.
-        if context.scope == AgentScope::Many
-            && let Some(proof) = context.equivocation_proof()
-        {
-            result = result.and(context.emit_contradiction(&proof).await);
-        }
-        if result.is_err() {
-            start_shutdown();
-        }
-        // Wait for every worker, so that changes in progress are finished. The first error is kept.
-        while let Some(joined) = workers.join_next().await {
-            result = result.and(unwrap_join_result(joined).map(drop));
-        }
-        result
-    });
+    let mut work = Box::pin(run_to_completion(&context, &mut follower, workers_for));
 
     tokio::select! {
         biased;
         () = stop => {
-            start_shutdown();
+            start_shutdown(&context);
             match work.await {
                 // A caller that requested the shutdown may already have dropped the event receiver.
                 Ok(()) | Err(AgentError::Unheard) => {}
@@ -79,6 +55,42 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         }),
         None => Ok(()),
     }
+}
+
+/// Runs the workers and the background tasks until one of the tasks ends, and then waits for all workers to exit.
+/// Returns the first error.
+async fn run_to_completion<A: Actuator + 'static>(
+    context: &Arc<AgentContext>,
+    follower: &mut HeadFollower,
+    workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
+) -> Result<(), AgentError> {
+    let mut workers = Workers::new();
+    let mut result = tokio::select! {
+        biased;
+        result = run_workers(context, &mut workers, workers_for) => result,
+        result = run_head_follower(follower) => result,
+        result = refresh_rosters(context) => result,
+        never = report_states(context) => never,
+    };
+    // A fleet agent reports contradictory heads here, once for all targets. A single-target agent's worker does
+    // so itself.
+    if context.scope == AgentScope::Many
+        && let Some(proof) = context.equivocation_proof()
+    {
+        result = result.and(context.emit_contradiction(&proof).await);
+    }
+    if result.is_err() {
+        start_shutdown(context);
+    }
+    // Wait for every worker, so that changes in progress are finished.
+    while let Some(joined) = workers.join_next().await {
+        result = result.and(unwrap_join_result(joined).map(drop));
+    }
+    result
+}
+
+fn start_shutdown(context: &AgentContext) {
+    context.halt.send_modify(|halt| halt.is_shutting_down = true);
 }
 
 async fn run_head_follower(follower: &mut HeadFollower) -> Result<(), AgentError> {

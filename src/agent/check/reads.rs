@@ -99,31 +99,39 @@ impl<A: Actuator> TargetRead<A> {
         };
 
         let access = match read {
-            // Only atomic actuators have a dry run, so the others need not wait for a permit.
-            Ok(()) if actuator.is_atomic() => {
-                let _permit = engine.acquire_for_check().await;
-                actuator.check_permission(probe).await
-            }
-            other => other,
+            Ok(()) => self.try_dry_run().await,
+            Err(error) => Err(error),
         };
         // This fails if the engine (KEDA) has not fetched an earlier change in time.
         let delivery = actuator.has_delivered().await;
         match access.and(delivery) {
             Ok(_) => passed(&format!("readable through {}", engine.name())),
-            Err(error) => {
-                let text = error_chain(&error);
-                // An engine's refusal ends with the actuator's own advice. For a server error, that is only
-                // to wait, so it is not used.
-                let has_advice =
-                    matches!(error, ActuatorError::EngineRefused { status, .. } if !status.is_server_error());
-                let (detail, next) = match text.rsplit_once("; next: ") {
-                    Some((detail, advice)) if has_advice => (detail, advice),
-                    Some(_) | None => (text.as_str(), next_step(&error)),
-                };
-                CheckResult::failed(CheckKind::Read, &probe.target, detail, next)
-            }
+            Err(error) => describe_failure(probe, &error),
         }
     }
+
+    /// Tries a change as a dry run. Only atomic actuators have one, so the others pass without taking a permit.
+    async fn try_dry_run(&self) -> Result<(), ActuatorError> {
+        if !self.actuator.is_atomic() {
+            return Ok(());
+        }
+        let _permit = self.engine.acquire_for_check().await;
+        self.actuator.check_permission(&self.probe).await
+    }
+}
+
+/// Converts an actuator's error into a failed check, with advice on what to do next.
+fn describe_failure(probe: &Plan, error: &ActuatorError) -> CheckResult {
+    let text = error_chain(error);
+    // An engine's refusal ends with the actuator's own advice. For a server error, that is only to wait, so it is
+    // not used.
+    let has_advice =
+        matches!(error, ActuatorError::EngineRefused { status, .. } if !status.is_server_error());
+    let (detail, next) = match text.rsplit_once("; next: ") {
+        Some((detail, advice)) if has_advice => (detail, advice),
+        Some(_) | None => (text.as_str(), next_step(error)),
+    };
+    CheckResult::failed(CheckKind::Read, &probe.target, detail, next)
 }
 
 /// Returns whether an error is likely to affect all targets of the engine, and is costly to repeat.

@@ -271,6 +271,13 @@ impl TargetSelector {
         }
         Err(PlaceholderError::SharedResource)
     }
+
+    /// Checks that the placeholders in an actuator's settings (`templates`) fit the selected targets.
+    fn check_templates(&self, templates: &[String]) -> Result<(), PlaceholderError> {
+        let placeholders: Vec<&str> = templates.iter().flat_map(|text| placeholder_names(text)).collect();
+        let uses_full_name = templates.iter().any(|text| text.contains("{target}"));
+        self.check_placeholders(&placeholders, uses_full_name)
+    }
 }
 
 /// Checks that the `kubernetes` setting of a target table is a valid object name, with a sample value in
@@ -345,7 +352,8 @@ impl AgentFileValidator<'_> {
         if target.is_empty() {
             return Err(self.source.error(name.span(), "this engine has no [[engine.target]]"));
         }
-        if header_file.is_some() && airflow.is_none() && prefect.is_none() && dagster.is_none() {
+        let has_api_with_headers = airflow.is_some() || prefect.is_some() || dagster.is_some();
+        if header_file.is_some() && !has_api_with_headers {
             let message = "`header_file` applies only to `airflow`, `prefect` and `dagster`; an `http_file` has its own headers";
             return Err(self.source.error(name.span(), message));
         }
@@ -367,17 +375,18 @@ impl AgentFileValidator<'_> {
                 logins.push(self.validate_login(kind, settings, header_file.is_some())?);
             }
         }
+        // Airflow gets lower defaults, because its API server also serves the running tasks.
+        let (default_concurrency, default_read_rate) = if airflow.is_some() {
+            (AIRFLOW_CONCURRENCY, Some(AIRFLOW_READS_PER_SECOND))
+        } else {
+            (DEFAULT_CONCURRENCY, None)
+        };
         Ok(EngineConfig {
             logins,
             name: name.into_inner(),
-            // Airflow gets lower defaults, because its API server also serves the running tasks.
-            max_concurrency: at_once.unwrap_or(if airflow.is_some() {
-                AIRFLOW_CONCURRENCY
-            } else {
-                DEFAULT_CONCURRENCY
-            }),
+            max_concurrency: at_once.unwrap_or(default_concurrency),
             retry,
-            reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
+            reads_per_second: reads_per_second.or(default_read_rate),
             ca_file,
             header_file: header_file.map(|path| self.base_dir.join(path)),
             airflow: airflow.as_ref().and_then(|text| self.shared_airflow_settings(text)),
@@ -464,9 +473,9 @@ impl AgentFileValidator<'_> {
             return Err(invalid("`id` must list at least one target"));
         }
 
-        // Collect every actuator that the table names, and those of their settings that can contain
-        // placeholders.
+        // Collect every actuator that the table names, to check below that there is exactly one.
         let mut actuators = Vec::new();
+        // The actuators' settings that can contain placeholders.
         let mut templates = Vec::new();
         // `airflow_failed_runs` is a `FailedTasks` target that reruns whole DAG runs.
         let reruns = table.airflow_failed_runs.is_some();
@@ -486,19 +495,11 @@ impl AgentFileValidator<'_> {
             });
         }
         if let Some(command) = table.command {
-            let (program, arguments) = command.split_first().ok_or_else(|| invalid("`command` is empty"))?;
-            // As in a shell, a bare name is looked up in PATH.
-            let program = if program.contains('/') {
-                self.base_dir.join(program).display().to_string()
-            } else {
-                program.clone()
-            };
-            let timeout = self.validate_timeout(table.command_timeout.as_ref(), COMMAND_TIMEOUT)?;
-            actuators.push(ActuatorConfig::Exec(ExecCommandConfig {
-                program,
-                arguments: arguments.to_vec(),
-                timeout,
-            }));
+            actuators.push(ActuatorConfig::Exec(self.validate_command(
+                &command,
+                table.command_timeout.as_ref(),
+                invalid,
+            )?));
             templates.extend(command);
         } else if let Some(timeout) = &table.command_timeout {
             return Err(self
@@ -521,13 +522,27 @@ impl AgentFileValidator<'_> {
         };
         // KEDA and worker pools are separate for each target, and an `http_file` is checked when it is read.
         if !templates.is_empty() {
-            let placeholders: Vec<&str> = templates.iter().flat_map(|text| placeholder_names(text)).collect();
-            let uses_full_name = templates.iter().any(|text| text.contains("{target}"));
-            selector
-                .check_placeholders(&placeholders, uses_full_name)
-                .map_err(|why| invalid(&why.to_string()))?;
+            selector.check_templates(&templates).map_err(|why| invalid(&why.to_string()))?;
         }
         Ok((selector, actuator))
+    }
+
+    /// Validates a target's `command` and `command_timeout`. `invalid` creates an error that points at the target.
+    fn validate_command(
+        &self,
+        command: &[String],
+        timeout: Option<&Spanned<DurationText>>,
+        invalid: impl Fn(&str) -> ConfigError,
+    ) -> Result<ExecCommandConfig, ConfigError> {
+        let (program, arguments) = command.split_first().ok_or_else(|| invalid("`command` is empty"))?;
+        // As in a shell, a bare name is looked up in PATH.
+        let program = if program.contains('/') {
+            self.base_dir.join(program).display().to_string()
+        } else {
+            program.clone()
+        };
+        let timeout = self.validate_timeout(timeout, COMMAND_TIMEOUT)?;
+        Ok(ExecCommandConfig { program, arguments: arguments.to_vec(), timeout })
     }
 
     fn build_airflow_settings(

@@ -93,27 +93,29 @@ impl TargetPattern {
         target: &TargetId,
         labels: &NameCaptures,
     ) -> Option<NameCaptures> {
+        let mut usable_labels = labels.clone();
         // `.` and `..` could escape their path segment.
-        let usable_label =
-            |key: &String| labels.get(key).filter(|value| !matches!(value.as_str(), "." | ".."));
-        let substitute_label = |piece: &PatternSegment| match piece {
-            PatternSegment::Part(key) => {
-                usable_label(key).map_or_else(|| piece.clone(), |value| PatternSegment::Text(value.clone()))
-            }
-            PatternSegment::Text(_) | PatternSegment::Any => piece.clone(),
-        };
-        let match_with_labels = || {
-            match_segments(&self.segments.iter().map(substitute_label).collect::<Vec<_>>(), target.as_str())
-        };
+        usable_labels.retain(|key, value| self.has_placeholder(key) && !matches!(value.as_str(), "." | ".."));
         // A placeholder cannot match `/`, so a name with such a label matches only once the label is
         // substituted.
-        let mut values = self.captures(target).or_else(match_with_labels)?;
-        for key in labels.keys().filter(|key| self.has_placeholder(key)) {
-            if let Some(value) = usable_label(key) {
-                values.insert(key.clone(), value.clone());
+        let mut values = self
+            .captures(target)
+            .or_else(|| match_segments(&self.substitute(&usable_labels), target.as_str()))?;
+        values.extend(usable_labels);
+        Some(values)
+    }
+
+    /// Returns the pattern's segments, with each placeholder that has a label replaced by the label's value.
+    fn substitute(&self, labels: &NameCaptures) -> Vec<PatternSegment> {
+        let mut segments = self.segments.clone();
+        for segment in &mut segments {
+            if let PatternSegment::Part(key) = segment
+                && let Some(value) = labels.get(key)
+            {
+                *segment = PatternSegment::Text(value.clone());
             }
         }
-        Some(values)
+        segments
     }
 
     pub(super) fn has_placeholder(&self, name: &str) -> bool {

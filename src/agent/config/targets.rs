@@ -147,10 +147,7 @@ fn open_engine(
     listers: &mut Vec<EngineLister>,
 ) -> Result<Vec<EngineTargetTable>, SetupError> {
     let client = HttpClient::with_ca(config.ca_file.as_deref()).map_err(SetupError::Client)?;
-    let mut engine = EngineLimiter::new(&config.name, config.max_concurrency).with_retry_curve(config.retry);
-    if let Some(reads) = config.reads_per_second {
-        engine = engine.with_reads_per_second(reads);
-    }
+    let engine = create_limiter(config);
     let metrics = config.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
@@ -161,6 +158,7 @@ fn open_engine(
         |url: &str| Endpoint { header_file: header_file.clone(), ..Endpoint::new(client.clone(), url) };
 
     let airflow_api = config.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
+    // One lister for each of the engine's APIs.
     let mut clients = Vec::from_iter(airflow_api.as_ref().map(EngineClient::for_airflow));
     for EngineLogin { engine, url, login } in &config.logins {
         clients.push(EngineClient::open(*engine, endpoint(url), login.clone()));
@@ -174,11 +172,7 @@ fn open_engine(
         let prototype = match actuator {
             ActuatorConfig::Airflow { settings, reruns } => {
                 // Reuse an earlier table's actuator, so that all targets share its token and cached lists.
-                let earlier_actuator = tables.iter().find_map(|earlier| {
-                    let ActuatorPrototype::Airflow(actuator, _) = &earlier.prototype else { return None };
-                    Some(actuator)
-                });
-                let airflow = match earlier_actuator {
+                let airflow = match find_airflow_actuator(&tables) {
                     Some(earlier) => earlier.for_target(settings.target.clone()),
                     None => AirflowActuator::with_shared_api(settings.clone(), &client, airflow_api.clone()),
                 };
@@ -193,11 +187,7 @@ fn open_engine(
             ),
             ActuatorConfig::Keda => ActuatorPrototype::Keda { is_read_only: false },
             ActuatorConfig::Http(path) => {
-                let file = HttpFile::read(path)?;
-                let labels: Vec<&str> = file.target_label_names().collect();
-                if let Err(why) = selector.check_placeholders(&labels, file.is_target_independent()) {
-                    return Err(SetupError::Placeholders { path: path.clone(), why });
-                }
+                let file = read_http_file(path, selector)?;
                 ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
             }
             ActuatorConfig::Exec(command) => ActuatorPrototype::Exec(command.clone()),
@@ -213,6 +203,33 @@ fn open_engine(
         });
     }
     Ok(tables)
+}
+
+/// Creates the limiter for the concurrency, retries and read rate that all targets of an engine share.
+fn create_limiter(config: &EngineConfig) -> EngineLimiter {
+    let mut engine = EngineLimiter::new(&config.name, config.max_concurrency).with_retry_curve(config.retry);
+    if let Some(reads) = config.reads_per_second {
+        engine = engine.with_reads_per_second(reads);
+    }
+    engine
+}
+
+/// Returns the actuator of the first table that controls Airflow.
+fn find_airflow_actuator(tables: &[EngineTargetTable]) -> Option<&AirflowActuator> {
+    tables.iter().find_map(|table| {
+        let ActuatorPrototype::Airflow(actuator, _) = &table.prototype else { return None };
+        Some(actuator)
+    })
+}
+
+/// Reads an `http_file`, and checks that its placeholders fit the selected targets.
+fn read_http_file(path: &Path, selector: &TargetSelector) -> Result<HttpFile, SetupError> {
+    let file = HttpFile::read(path)?;
+    let labels: Vec<&str> = file.target_label_names().collect();
+    if let Err(why) = selector.check_placeholders(&labels, file.is_target_independent()) {
+        return Err(SetupError::Placeholders { path: path.to_owned(), why });
+    }
+    Ok(file)
 }
 
 impl TargetProvider for ConfiguredTargets {

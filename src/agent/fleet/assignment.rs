@@ -82,7 +82,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         for (target, _) in self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target)) {
             context.status.remove_target(&target);
         }
-        // A roster lists the owner, agent keys and labels of each target in a shard.
+        // A roster lists the owner, agent keys and labels of each target in a shard. A shard without a head needs none.
         let has_all_rosters =
             view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
         let candidates = self.targets_without_workers(&view);
@@ -96,29 +96,20 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             events.extend(self.pin_owners(&candidates)?);
         }
         for (target, entry) in candidates {
-            let is_member = entry.as_ref().is_some_and(|entry| entry.labels.contains_key(PATTERN_LABEL));
+            let is_pattern_member =
+                entry.as_ref().is_some_and(|entry| entry.labels.contains_key(PATTERN_LABEL));
             match self.create_worker(&target, entry) {
                 // The target is not selected, or must wait until the owners are pinned.
                 None => {}
                 Some(Ok(worker)) => {
                     self.refused.remove(&target);
-                    if is_member {
+                    if is_pattern_member {
                         self.members.insert(target.clone());
                     }
                     self.served.insert(target);
                     workers.push(worker);
                 }
-                Some(Err(error)) => {
-                    let error = error.to_string();
-                    // Report each reason only once.
-                    if self.refused.get(&target) != Some(&error) {
-                        self.refused.insert(target.clone(), error.clone());
-                        events.push(TargetEvent {
-                            event: AgentEvent::NotServed { error },
-                            target: Some(target),
-                        });
-                    }
-                }
+                Some(Err(error)) => events.extend(self.record_refusal(target, &error)),
             }
         }
 
@@ -127,6 +118,16 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             events.extend(self.summary_if_changed(listed_count));
         }
         Ok((workers, events))
+    }
+
+    /// Records why a target is not served. Returns the event to emit, unless this reason was the last one reported.
+    fn record_refusal(&mut self, target: TargetId, error: &WorkerError) -> Option<TargetEvent> {
+        let error = error.to_string();
+        if self.refused.get(&target) == Some(&error) {
+            return None;
+        }
+        self.refused.insert(target.clone(), error.clone());
+        Some(TargetEvent { event: AgentEvent::NotServed { error }, target: Some(target) })
     }
 
     /// Returns an event with the numbers of served and unserved targets, unless they are the same as last
@@ -165,16 +166,16 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let mut candidates = Vec::new();
         for target in view.target_shards.keys().filter(|target| !self.served.contains(*target)) {
             let Some(shard) = view.shard_of(target) else { continue };
-            // The roster (the shard's owners and agent keys) must match the head. Before the first head, the
-            // saved roster is used, so that a worker can still roll back during an outage.
+            // Before the first head, the saved roster is used, so that a worker can still roll back during an outage.
             if shard.head.is_some() && !shard.is_roster_confirmed() {
-                continue;
+                continue; // The roster (the shard's owners and agent keys) does not match the head yet.
             }
             let entry = shard.roster.entry(target);
             let no_labels = BTreeMap::new();
             let is_selected = self.targets.covers(target, entry.map_or(&no_labels, |entry| &entry.labels));
             // Old replicas serve no rosters, so the name alone selects the target.
-            if is_selected && (entry.is_some() || shard.roster.is_unsupported) {
+            let needs_entry = !shard.roster.is_unsupported;
+            if is_selected && (entry.is_some() || !needs_entry) {
                 candidates.push((target.clone(), entry.cloned()));
             }
         }

@@ -54,12 +54,12 @@ impl Comparison<'_> {
         let mut new = Vec::new();
         for (parts, found) in objects.iter().filter(|(_, found)| !is_excluded(**found)) {
             let id = object_target_id(base_of(name), parts);
-            // A member pool that has become unlimited cannot be scaled, so it stays in `missing`. Any other
-            // member counts as found even if it is broken: a DAG that cannot be imported still needs its
-            // policies.
+            // A member pool that has become unlimited cannot be scaled, so it stays missing and is reported as skipped.
             let is_unlimited_member_pool =
                 self.pattern.objects.is_pool() && first_state(*found).is_err() && missing.contains(&id);
             if !is_unlimited_member_pool {
+                // The object counts as found even if it is broken: a DAG that cannot be imported still needs
+                // its policies.
                 missing.remove(&id);
                 if self.known.contains_key(&id) {
                     continue; // The object is already a target.
@@ -69,14 +69,16 @@ impl Comparison<'_> {
             if covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern) {
                 continue;
             }
-            let label_keys = self.pattern.objects.labels().iter().map(|key| (*key).to_owned());
-            let state = match first_state(*found) {
-                Ok(_) if !is_selected(&id, &label_keys.zip(parts.iter().cloned()).collect()) => {
+            let is_full = new.len() >= capacity;
+            let state = first_state(*found).and_then(|state| {
+                if !is_selected(&id, &self.labels_of(parts)) {
                     Err(NOT_SELECTED)
+                } else if is_full {
+                    Err(SkippedObjects::OVER_LIMIT)
+                } else {
+                    Ok(state)
                 }
-                Ok(_) if new.len() >= capacity => Err(SkippedObjects::OVER_LIMIT),
-                state => state,
-            };
+            });
             match state {
                 Ok(state) => new.push(ListedObject { name: parts.clone(), state }),
                 Err(why) => list.skipped.entry(why.to_owned()).or_default().add(id),
@@ -87,6 +89,12 @@ impl Comparison<'_> {
         // Truncate both lists, so that the document stays within its size limit.
         list.new = take_bytes(new, NEW_BYTES).collect();
         list.missing = take_bytes(missing, MISSING_BYTES).cloned().collect();
+    }
+
+    /// Returns the labels that an object would have as a target. `parts` are the parts of its name.
+    fn labels_of(&self, parts: &[String]) -> BTreeMap<String, String> {
+        let keys = self.pattern.objects.labels().iter().map(|key| (*key).to_owned());
+        keys.zip(parts.iter().cloned()).collect()
     }
 }
 

@@ -23,6 +23,7 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt, PlanProgress, ReadBackResult, ReceiptDetails};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_types::CycleNumber;
 
 /// How long an engine may take to show a write before the write counts as failed.
 const READ_BACK_PERIOD: Duration = Duration::from_secs(5);
@@ -97,14 +98,7 @@ impl<A: Actuator> TargetWorker<A> {
             self.emit_plan_verified(&plan).await?;
         }
 
-        let timing = match &result {
-            // Only some of the tasks were retried.
-            Err(ActuatorError::Halfway { .. }) => ChangeTiming::JustNowPartially,
-            // The engine rejected the whole request, so it changed nothing.
-            Err(error) if error.is_conflict() => ChangeTiming::Atomic,
-            Ok(()) | Err(_) if self.actuator.is_atomic() => ChangeTiming::Atomic,
-            Ok(()) | Err(_) => ChangeTiming::JustNow,
-        };
+        let timing = self.change_timing(result.as_ref().err());
         // The engine may still execute a request that timed out.
         let may_be_applied = result.is_ok() || result.as_ref().is_err_and(EngineLimiter::is_timeout);
         // An engine may show a change with a delay. A retry or notification leaves no state to wait for.
@@ -115,19 +109,38 @@ impl<A: Actuator> TargetWorker<A> {
                 self.last_emitted.notice = Some(plan.digest());
                 self.emit(AgentEvent::Applied { seq, before, state }).await?;
             }
-            Err(error) => {
-                self.engine.back_off(&error);
-                self.engine.back_off_if_timeout(&error);
-                let text = error_chain(&error);
-                // A conflict shows someone else's change, and the next plan starts from it.
-                if !error.is_conflict() {
-                    let reported = EngineError::new(seq, &text);
-                    self.context.observations.record_error(&self.trust.target, FailedStep::Change, reported);
-                }
-                self.emit(AgentEvent::TargetFailed { seq, error: text }).await?;
-            }
+            Err(error) => self.handle_change_error(seq, &error).await?,
         }
         self.read_back_and_finish(timing, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
+    }
+
+    /// Classifies how a change was written. `error` is the error with which it failed, if any.
+    fn change_timing(&self, error: Option<&ActuatorError>) -> ChangeTiming {
+        match error {
+            // Only some of the tasks were retried.
+            Some(ActuatorError::Halfway { .. }) => ChangeTiming::JustNowPartially,
+            // The engine rejected the whole request, so it changed nothing.
+            Some(error) if error.is_conflict() => ChangeTiming::Atomic,
+            Some(_) | None if self.actuator.is_atomic() => ChangeTiming::Atomic,
+            Some(_) | None => ChangeTiming::JustNow,
+        }
+    }
+
+    /// Backs off from the engine if the error calls for it, and reports that the change for plan `seq` failed.
+    async fn handle_change_error(
+        &mut self,
+        seq: CycleNumber,
+        error: &ActuatorError,
+    ) -> Result<(), AgentError> {
+        self.engine.back_off(error);
+        self.engine.back_off_if_timeout(error);
+        let text = error_chain(error);
+        // The replicas need no report of a conflict: it shows someone else's change, and the next plan starts from it.
+        if !error.is_conflict() {
+            let reported = EngineError::new(seq, &text);
+            self.context.observations.record_error(&self.trust.target, FailedStep::Change, reported);
+        }
+        self.emit(AgentEvent::TargetFailed { seq, error: text }).await
     }
 
     /// Reads the target back after a pending change, and creates the receipt. Does nothing if no change is
@@ -150,23 +163,9 @@ impl<A: Actuator> TargetWorker<A> {
         }
 
         let wanted = aim.target_state_for(plan.document());
-        let deadline = Instant::now() + period;
-        let mut delay = FIRST_READ_BACK_DELAY;
-        let after = loop {
-            let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
-            let is_change_awaited = after == before && after != wanted;
-            if !is_change_awaited || Instant::now() >= deadline {
-                break after;
-            }
-            tokio::select! {
-                biased;
-                // The change stays pending in the state file, so the next run reads it back.
-                () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => return Ok(()),
-                () = tokio::time::sleep_until(deadline.min(Instant::now() + delay)) => {}
-            }
-            delay = delay.saturating_mul(2);
+        let Some(after) = self.read_until_changed(&plan, before, wanted, period).await? else {
+            return Ok(());
         };
-
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
         match (ReadBackResult::classify(before, wanted, after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {
@@ -203,6 +202,32 @@ impl<A: Actuator> TargetWorker<A> {
             | (ReadBackResult::Unchanged | ReadBackResult::Elsewhere, ApplyGoal::Revert) => {
                 self.finish_as_refused(plan, Refusal::TargetFailed, before, after).await
             }
+        }
+    }
+
+    /// Reads the target until it has left the state `before`, has the state `wanted`, or `period` is over. Returns
+    /// the last state read, or `None` if the target cannot be read or the agent is shutting down.
+    async fn read_until_changed(
+        &mut self,
+        plan: &Certified<Plan>,
+        before: DesiredState,
+        wanted: DesiredState,
+        period: Duration,
+    ) -> Result<Option<DesiredState>, AgentError> {
+        let deadline = Instant::now() + period;
+        let mut delay = FIRST_READ_BACK_DELAY;
+        loop {
+            let Some(state) = self.read_target_state(plan, Priority::Normal).await? else { return Ok(None) };
+            if state != before || state == wanted || Instant::now() >= deadline {
+                return Ok(Some(state));
+            }
+            tokio::select! {
+                biased;
+                // The change stays pending in the state file, so the next run reads it back.
+                () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => return Ok(None),
+                () = tokio::time::sleep_until(deadline.min(Instant::now() + delay)) => {}
+            }
+            delay = delay.saturating_mul(2);
         }
     }
 

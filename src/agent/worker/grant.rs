@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{TargetAuthorization, TargetWorker};
 use crate::{actuator::Actuator, error::AgentError, event::AgentEvent};
-use quorate_documents::pattern::PATTERN_LABEL;
+use quorate_documents::{pattern::PATTERN_LABEL, roster::RosterEntry};
 use quorate_execute::agent::{IdleReason, check_entitlement};
 use quorate_types::Digest;
 
@@ -34,16 +34,16 @@ impl WorkerPermission {
 
 impl<A: Actuator> TargetWorker<A> {
     /// Returns whether the worker may act on its target, must wait, or must exit. That depends on the roster,
-    /// which lists each target's owner, agent keys and labels. `self.grant` has the values that the worker
-    /// was started with. A single-target agent saves the first owner that it sees, and then accepts no other.
+    /// which lists each target's owner, agent keys and labels.
     pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
         let is_fleet_agent = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
-        // No head lists the target. A single-target agent may not have received its first head yet.
         let Some(shard) = shard else {
             if !is_fleet_agent {
+                // A single-target agent may not have received its first head yet.
                 return Ok(WorkerPermission::Act);
             }
+            // No head lists the target any more.
             self.emit_idle_reason(IdleReason::Removed).await?;
             return Ok(WorkerPermission::Exit);
         };
@@ -57,9 +57,8 @@ impl<A: Actuator> TargetWorker<A> {
         }
         let entry = shard.roster.entry(&self.trust.target);
         let key = self.context.key.public().id();
-        if self.context.is_simulated.load(Relaxed)
-            && entry.is_some_and(|entry| entry.agents.iter().any(|other| *other != key))
-        {
+        let has_other_agent = entry.is_some_and(|entry| entry.agents.iter().any(|other| *other != key));
+        if self.context.is_simulated.load(Relaxed) && has_other_agent {
             self.emit_not_served(
                 "another key is bound to the target, so the simulated agent leaves it alone".to_owned(),
             )
@@ -67,11 +66,24 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(WorkerPermission::Wait);
         }
 
-        Ok(match (&mut self.grant, entry) {
-            // Without a roster entry, there is no owner to check.
-            (TargetAuthorization::OneTarget { .. }, None) => WorkerPermission::Act,
-            (TargetAuthorization::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
-            (TargetAuthorization::OneTarget { owners }, Some(entry)) => {
+        match entry {
+            Some(entry) => self.check_roster_entry(entry).await,
+            None => Ok(match self.grant {
+                // Without a roster entry, there is no owner to check.
+                TargetAuthorization::OneTarget { .. } => WorkerPermission::Act,
+                TargetAuthorization::ByName if shard.roster.is_unsupported => WorkerPermission::Act,
+                // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
+                // removal.
+                TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName => WorkerPermission::Wait,
+            }),
+        }
+    }
+
+    /// Compares the target's roster entry with `self.grant`, the values that the worker was started with. A
+    /// single-target agent saves the first owner that it sees, and then accepts no other.
+    async fn check_roster_entry(&mut self, entry: &RosterEntry) -> Result<WorkerPermission, AgentError> {
+        match &mut self.grant {
+            TargetAuthorization::OneTarget { owners } => {
                 if owners.is_none() {
                     let first_owner = owners.insert([entry.owner.clone()].into());
                     self.context.paths.save_owners(first_owner)?;
@@ -86,24 +98,21 @@ impl<A: Actuator> TargetWorker<A> {
                     entry.owner
                 );
                 self.emit_not_served(error).await?;
-                WorkerPermission::Wait
+                Ok(WorkerPermission::Wait)
             }
-            (TargetAuthorization::ByRoster { owners, labels }, Some(entry))
-                if check_entitlement(entry, Some(key), owners).is_ok()
-                    && *labels == Digest::of_value(&entry.labels) =>
-            {
-                WorkerPermission::Act
+            TargetAuthorization::ByRoster { owners, labels } => {
+                let key = self.context.key.public().id();
+                let is_still_entitled = check_entitlement(entry, Some(key), owners).is_ok();
+                let has_same_labels = *labels == Digest::of_value(&entry.labels);
+                Ok(if is_still_entitled && has_same_labels {
+                    WorkerPermission::Act
+                } else {
+                    WorkerPermission::Exit
+                })
             }
-            // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
-            // removal.
-            (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, None) => {
-                WorkerPermission::Wait
-            }
-            // The owner, keys or labels differ from those that the worker was created with.
-            (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, Some(_)) => {
-                WorkerPermission::Exit
-            }
-        })
+            // The worker was started without a roster, so it must be replaced by one that uses the entry.
+            TargetAuthorization::ByName => Ok(WorkerPermission::Exit),
+        }
     }
 
     /// Returns whether the target is a pattern's member that must not be changed, because the agent's own

@@ -79,14 +79,9 @@ impl<A: Actuator> TargetWorker<A> {
             self.next_routine_read = None;
             return Ok(());
         };
-        // A state from a cached list may be old already, so the interval counts from when it was read.
-        let next_read_after = |read_at: UnixMillis| {
-            let wait = read_at.plus(interval).since(wall_clock()).min(interval);
-            Instant::now() + Duration::from_millis(wait.as_millis())
-        };
         // Retries and notifications have no state to read, so only report that the target has an agent.
         if !probe.desired.is_persistent() {
-            self.next_routine_read = Some(next_read_after(wall_clock()));
+            self.next_routine_read = Some(next_read_time(wall_clock(), interval));
             self.report_observed_state(TargetReadResult::Served, wall_clock());
             return Ok(());
         }
@@ -94,7 +89,8 @@ impl<A: Actuator> TargetWorker<A> {
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let Some(read) = self.read_rate_limited(&probe, interval).await else { return Ok(()) };
         let read_at = read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at);
-        self.next_routine_read = Some(next_read_after(read_at).max(Instant::now() + MIN_POLL_INTERVAL));
+        self.next_routine_read =
+            Some(next_read_time(read_at, interval).max(Instant::now() + MIN_POLL_INTERVAL));
         let ListedTargetState { state, at } = match read {
             Ok(listed) => listed,
             Err(error) => {
@@ -178,4 +174,11 @@ impl<A: Actuator> TargetWorker<A> {
         let prev = head.targets.iter().find(|listed| listed.target == *target)?.plan;
         Some(Plan { prev, ..build_probe_plan(self.trust.roots.newest_root().committee(), target, entry) })
     }
+}
+
+/// Returns when the next read is due. A state from a cached list may be old already, so the interval counts from
+/// `read_at`, when the list was read.
+fn next_read_time(read_at: UnixMillis, interval: Millis) -> Instant {
+    let wait = read_at.plus(interval).since(wall_clock()).min(interval);
+    Instant::now() + Duration::from_millis(wait.as_millis())
 }

@@ -114,9 +114,16 @@ impl<A: Actuator> TargetWorker<A> {
         // Only a lasting change in response to a threshold or to missing data has a symptom to check again.
         let answers_symptom = document.desired.is_persistent()
             && matches!(document.reason, PlanReason::Threshold | PlanReason::Absence);
-        if !resumes && !answers_symptom {
-            return PremiseCheck::Holds;
+        if resumes || answers_symptom {
+            self.check_served_premise(plan, resumes).await
+        } else {
+            PremiseCheck::Holds
         }
+    }
+
+    /// Fetches a plan's premise from the replicas, and checks it against the engine. `resumes` is whether the plan
+    /// resumes its target.
+    async fn check_served_premise(&self, plan: &Certified<Plan>, resumes: bool) -> PremiseCheck {
         let ServedPremise { premise, has_gone } =
             self.context.replicas.fetch_premise(&self.trust.target, plan.digest()).await;
         if has_gone {
@@ -145,12 +152,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// the agent has no engine that can provide this gauge.
     async fn check_gauge(&self, premise: &GaugePremise) -> PremiseCheck {
         let target = &self.trust.target;
-        let labels = self
-            .rounds
-            .borrow()
-            .shard_of(target)
-            .and_then(|shard| Some(shard.roster.entry(target)?.labels.clone()));
-        let labels = labels.unwrap_or_default();
+        let labels = self.target_labels().unwrap_or_default();
         let Some((gauge, object)) = find_own_gauge(premise, target, &labels) else {
             return PremiseCheck::Holds;
         };
@@ -178,6 +180,13 @@ impl<A: Actuator> TargetWorker<A> {
             };
         }
         PremiseCheck::Holds
+    }
+
+    /// Returns the target's labels, if the roster lists it.
+    fn target_labels(&self) -> Option<BTreeMap<String, String>> {
+        let target = &self.trust.target;
+        let view = self.rounds.borrow();
+        Some(view.shard_of(target)?.roster.entry(target)?.labels.clone())
     }
 
     /// Refuses a plan whose premise has gone. This refusal starts no backoff.

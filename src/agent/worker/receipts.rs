@@ -23,7 +23,7 @@ impl<A: Actuator> TargetWorker<A> {
         let retry_at = if was_sent {
             self.receipt_backoff.record_failure()
         } else {
-            // Every replica's circuit breaker was open. They already limit the rate, so the backoff stays.
+            // Every replica's circuit breaker was open. The breakers limit the rate, so the backoff does not grow.
             Instant::now() + MIN_POLL_INTERVAL
         };
         self.schedule_retry(retry_at);

@@ -110,40 +110,38 @@ impl AirflowListCache {
             called_at.saturating_duration_since(scan.started).as_millis() >= max_age.as_millis().into()
         };
         // A scan is one pass over all pages. A cancelled caller leaves it running, and the next continues it.
+        // A continued scan may be too old when it finishes, and then the loop starts another.
         while scans.finished.as_ref().is_none_or(|finished| is_old(&finished.scan)) {
             let scan = scans.running.get_or_insert_with(ListScan::start);
-            let error = match self.read_page(api, engine, scan).await {
-                Ok(PageRead::MoreFollow) => continue,
-                Ok(PageRead::Last) => None,
-                Err(error) => {
-                    engine.back_off(&error);
-                    scan.failures += 1;
-                    if scan.failures < MAX_PAGE_ATTEMPTS {
-                        continue;
-                    }
-                    Some(error_chain(&error))
-                }
-            };
+            let error =
+                self.read_remaining_pages(api, engine, scan).await.err().map(|error| error_chain(&error));
             scans.finished = scans.running.take().map(|scan| FinishedScan { scan, error });
         }
 
-        let FinishedScan { scan, error } =
-            scans.finished.as_ref().expect("the loop exits only after a scan has finished");
-        let problem = match (scan.states.get(name), error) {
-            // A state that was read is valid even if a later page failed.
-            (Some(Some(state)), _) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
-            // Only an unlimited pool is listed without a state.
-            (Some(None), _) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
-            (None, Some(error)) => error.clone(),
-            // Entries moved between pages during the scan, which may have skipped the target.
-            (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
-            (None, None) => {
-                "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
-                 user's permissions"
-                    .to_owned()
+        let finished = scans.finished.as_ref().expect("the loop exits only after a scan has finished");
+        finished.target_state(name, target)
+    }
+
+    /// Continues `scan` to the last page. Retries a page until the scan has had `MAX_PAGE_ATTEMPTS` failures.
+    async fn read_remaining_pages(
+        &self,
+        api: &AirflowApi,
+        engine: &EngineLimiter,
+        scan: &mut ListScan,
+    ) -> Result<(), ActuatorError> {
+        loop {
+            match self.read_page(api, engine, scan).await {
+                Ok(PageRead::MoreFollow) => {}
+                Ok(PageRead::Last) => return Ok(()),
+                Err(error) => {
+                    engine.back_off(&error);
+                    scan.failures += 1;
+                    if scan.failures >= MAX_PAGE_ATTEMPTS {
+                        return Err(error);
+                    }
+                }
             }
-        };
-        Err(ActuatorError::WrongAnswer { doing: format!("read {target}"), problem })
+        }
     }
 
     /// Fetches the next page of the DAG or pool list, and adds its entries to `scan`.
@@ -172,6 +170,28 @@ impl AirflowListCache {
             AirflowListEntry::Other(_) => None,
         }));
         Ok(if is_last { PageRead::Last } else { PageRead::MoreFollow })
+    }
+}
+
+impl FinishedScan {
+    /// Returns the state that the scan found for the DAG or pool `name`, or an error that explains its absence.
+    fn target_state(&self, name: &str, target: &AirflowTarget) -> Result<ListedTargetState, ActuatorError> {
+        let Self { scan, error } = self;
+        let problem = match (scan.states.get(name), error) {
+            // A state that was read is valid even if a later page failed.
+            (Some(Some(state)), _) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
+            // Only an unlimited pool is listed without a state.
+            (Some(None), _) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
+            (None, Some(error)) => error.clone(),
+            // Entries moved between pages during the scan, which may have skipped the target.
+            (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
+            (None, None) => {
+                "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
+                 user's permissions"
+                    .to_owned()
+            }
+        };
+        Err(ActuatorError::WrongAnswer { doing: format!("read {target}"), problem })
     }
 }
 

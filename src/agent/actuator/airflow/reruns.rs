@@ -10,7 +10,7 @@ use serde_json::json;
 use super::period::{TaskFailurePeriod, format_time_just_after};
 use crate::actuator::ActuatorError;
 use quorate_engines::{airflow::AirflowApi, percent_encode_value, reader::Time};
-use quorate_types::Utc;
+use quorate_types::{UnixMillis, Utc};
 
 const AUTOMATIC_RUN_TYPES: [&str; 3] = ["scheduled", "asset_triggered", "operator_triggered"];
 /// The most runs of one period to look through. A DAG that runs every minute has fewer in a week.
@@ -59,7 +59,6 @@ pub(super) async fn list_runs_to_rerun(
 /// `runs` must be sorted by the time at which they were due.
 fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_runs: u32) -> Vec<String> {
     runs.retain(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str()));
-    let queued_at_of = |run: &DagRun| run.queued_at.map(|time| time.0);
     // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
     let Some(last_success_index) = runs.iter().rposition(|run| run.state == "success") else {
         return Vec::new();
@@ -70,19 +69,25 @@ fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_ru
         if remaining == 0 {
             break;
         }
-        // Clearing a run queues it again, so the time at which it was queued shows an earlier rerun.
-        let was_queued_after = |time| queued_at_of(run).is_some_and(|queued_at| queued_at > time);
-        let later_runs = &runs[index + 1..];
-        let was_rerun = || later_runs.iter().filter_map(queued_at_of).any(was_queued_after);
-        if was_queued_after(period.until) {
+        if was_queued_after(run, period.until) {
             // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
             remaining -= 1;
-        } else if run.state == "failed" && !was_rerun() {
+        } else if run.state == "failed" && !was_rerun(run, &runs[index + 1..]) {
             remaining -= 1;
             to_rerun.push(run.dag_run_id.clone());
         }
     }
     to_rerun
+}
+
+/// Returns whether `run` has been rerun. Clearing a run queues it again, so it was then queued after a run that was
+/// due later.
+fn was_rerun(run: &DagRun, later_runs: &[DagRun]) -> bool {
+    later_runs.iter().filter_map(|later| later.queued_at).any(|time| was_queued_after(run, time.0))
+}
+
+fn was_queued_after(run: &DagRun, time: UnixMillis) -> bool {
+    run.queued_at.is_some_and(|queued_at| queued_at.0 > time)
 }
 
 /// Clears each run that the plan still has to rerun, so that Airflow runs it again.

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     body::Bytes,
-    http::{HeaderMap, StatusCode, header},
+    http::{HeaderMap, HeaderName, StatusCode, header},
 };
 use serde_json::Value;
 
@@ -98,17 +98,14 @@ impl HttpActuator {
             doing: doing(),
             source: error.with_address(&redacted_url),
         };
-        // A secret in the URL may have changed since the file was validated.
-        if request.url.uses_secret() && !self.file.in_clear && !is_confidential(&url) {
+        // A secret in the URL may have changed since the file was validated, so check the encryption again.
+        let may_send_secrets = self.file.in_clear || is_confidential(&url);
+        if request.url.uses_secret() && !may_send_secrets {
             return Err(no_answer(HttpError::TokenInClear(url)));
         }
 
-        let mut headers = HeaderMap::new();
-        for (name, value) in &request.headers {
-            let value = sensitive_header(&value.render(&values, ValueEscaping::Plain))
-                .map_err(|_| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
-            headers.append(name.clone(), value);
-        }
+        let headers = render_headers(request, &values)
+            .map_err(|name| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
         let body = request
             .body
             .as_ref()
@@ -144,6 +141,19 @@ impl HttpActuator {
             Err(refusal_error(doing(), &response, values.secrets.values()))
         }
     }
+}
+
+/// Fills in the request's headers. The error is the name of a header whose value HTTP does not allow.
+fn render_headers<'a>(
+    request: &'a RequestTemplate,
+    values: &PlaceholderValues,
+) -> Result<HeaderMap, &'a HeaderName> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in &request.headers {
+        let value = sensitive_header(&value.render(values, ValueEscaping::Plain)).map_err(|_| name)?;
+        headers.append(name.clone(), value);
+    }
+    Ok(headers)
 }
 
 /// Builds the error for a response that lacks the content that the request file specifies.

@@ -200,6 +200,11 @@ impl AllowedPlaceholders<'_> {
             return Ok(TemplateSegment::Word(*word));
         }
 
+        Err(self.describe_bad_placeholder(name))
+    }
+
+    /// Explains why `{name}` is not allowed, and suggests a similar placeholder or lists the valid ones.
+    fn describe_bad_placeholder(&self, name: &str) -> BadPlaceholder {
         let placeholder = format!("{{{name}}}");
         let secret_names =
             Vec::from_iter(self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")));
@@ -217,7 +222,7 @@ impl AllowedPlaceholders<'_> {
         } else {
             format!("unknown placeholder {placeholder}; available placeholders: {available}")
         };
-        Err(BadPlaceholder { placeholder, message })
+        BadPlaceholder { placeholder, message }
     }
 }
 
