@@ -189,25 +189,26 @@ impl AirflowApi {
             let Page { entries, total_entries: total } =
                 self.read(&Request::get(page_path(list, offset))).await?;
             let total_before = previous_total.replace(total).unwrap_or(total);
-            if total < total_before {
-                // Deletions have moved later entries into pages that were already read.
-                offset = offset.saturating_sub(total_before - total);
+            let deleted = total_before.saturating_sub(total);
+            if deleted > 0 {
+                // Deletions have moved later entries into pages that were already read, so step back.
+                offset = offset.saturating_sub(deleted);
                 continue;
             }
             offset += entries.len();
             let count_before = all.len();
             all.extend(entries.into_iter().map(|entry| (key(&entry), entry)));
-            let found_new_entries = all.len() > count_before;
             let is_last_page = offset >= total;
-            let has_all_entries = all.len() >= total;
-            // A last page that only repeats known entries, while some are missing, shows that the order has
-            // shifted.
-            if is_last_page && (has_all_entries || found_new_entries) {
-                return Ok(all);
-            }
-            // Further requests would make no progress.
-            if !found_new_entries && total == total_before {
-                return Err(RequestError::ListChanged);
+            let has_new_entries = all.len() > count_before;
+            match (has_new_entries, is_last_page) {
+                (true, true) => return Ok(all),
+                (true, false) => {}
+                // The last page only repeats known entries, but none is missing.
+                (false, true) if all.len() >= total => return Ok(all),
+                // Insertions have pushed known entries into this page, so read on.
+                (false, _) if total > total_before => {}
+                // The page repeats known entries although the list has not grown, so its order has changed.
+                (false, _) => return Err(RequestError::ListChanged),
             }
         }
         Err(RequestError::TooManyPages(MAX_PAGES))

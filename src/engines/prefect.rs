@@ -31,33 +31,60 @@ impl PrefectCredentials {
         Self { login: StoredCredentials::new(login, None), csrf_headers: Mutex::default() }
     }
 
-    /// Returns a session with the login and the CSRF token. It requests a new token only if the server has
-    /// just rejected a request for lacking one.
+    /// Returns a session with the login and the CSRF token. After a rejection, it first renews whichever of the two
+    /// the server has rejected.
     async fn current(
         &self,
         transport: &Transport,
         rejection: Option<Rejection<'_>>,
     ) -> Result<Arc<Session>, RequestError> {
-        let (csrf_rejection, login_rejection) = match rejection {
-            Some(rejection) if asks_for_token(rejection.reply) => (Some(rejection), None),
-            other => (None, other),
+        let Some(rejection) = rejection else {
+            let login = self.login.session(transport, None).await?;
+            return Ok(with_csrf_headers(&login, &*self.csrf_headers.lock().await));
         };
-        let login = self.login.session(transport, login_rejection).await?;
-        // The login has nothing new to try. Returning the rejected session signals that a retry is pointless.
-        if rejection.is_some_and(|rejection| Arc::ptr_eq(rejection.session, &login)) {
-            return Ok(login);
+        if asks_for_token(rejection.reply) {
+            self.renew_token(transport, rejection.session).await
+        } else {
+            self.renew_login(transport, rejection).await
         }
+    }
+
+    /// Returns a session with a newer CSRF token than that of the `rejected` session.
+    async fn renew_token(
+        &self,
+        transport: &Transport,
+        rejected: &Session,
+    ) -> Result<Arc<Session>, RequestError> {
+        let login = self.login.session(transport, None).await?;
         let mut csrf_headers = self.csrf_headers.lock().await;
-        // Another request may have renewed the token since this one was sent.
-        if let Some(rejected) = csrf_rejection
-            && rejected.session.headers.get(TOKEN_HEADER) == csrf_headers.get(TOKEN_HEADER)
-        {
+        let is_renewed_by_other_request =
+            rejected.headers.get(TOKEN_HEADER) != csrf_headers.get(TOKEN_HEADER);
+        if !is_renewed_by_other_request {
             *csrf_headers = request_token(transport, &login).await?;
         }
-        let mut headers = login.headers.clone();
-        headers.extend(csrf_headers.clone());
-        Ok(Arc::new(Session { client: None, headers, secrets: login.secrets.clone() }))
+        Ok(with_csrf_headers(&login, &csrf_headers))
     }
+
+    /// Reads the stored login again, and returns a session with it. If the login has not changed, it returns the
+    /// rejected session, which signals that a retry is pointless.
+    async fn renew_login(
+        &self,
+        transport: &Transport,
+        rejection: Rejection<'_>,
+    ) -> Result<Arc<Session>, RequestError> {
+        let login = self.login.session(transport, Some(rejection)).await?;
+        let is_unchanged = Arc::ptr_eq(rejection.session, &login);
+        if is_unchanged {
+            return Ok(login);
+        }
+        Ok(with_csrf_headers(&login, &*self.csrf_headers.lock().await))
+    }
+}
+
+fn with_csrf_headers(login: &Session, csrf_headers: &HeaderMap) -> Arc<Session> {
+    let mut headers = login.headers.clone();
+    headers.extend(csrf_headers.clone());
+    Arc::new(Session { client: None, headers, secrets: login.secrets.clone() })
 }
 
 impl Credentials for PrefectCredentials {

@@ -66,19 +66,8 @@ impl PasswordCredentials {
         let locked = tokio::time::timeout(timeout, self.state.lock()).await;
         let mut state =
             locked.map_err(|_| HttpError::Timeout { address: transport.url().to_owned(), timeout })?;
-        // A rejection of an older session needs no login: another request has renewed it already.
-        if let Some(Rejection { session, reply }) = rejection
-            && state.session.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, session))
-        {
-            // Only a 401 proves that the session has expired. Any other rejection causes a new login at most
-            // once in `RENEWAL_COOLDOWN`, and otherwise keeps the session.
-            if reply.status() != StatusCode::UNAUTHORIZED {
-                if state.last_renewal_without_401.is_some_and(|at| at.elapsed() < RENEWAL_COOLDOWN) {
-                    return Ok(Arc::clone(session));
-                }
-                state.last_renewal_without_401 = Some(Instant::now());
-            }
-            state.session = None;
+        if let Some(rejection) = rejection {
+            state.discard_if_expired(rejection);
         }
         if let Some(session) = &state.session {
             return Ok(Arc::clone(session));
@@ -111,6 +100,24 @@ impl PasswordCredentials {
                 self.backoff.refused(&secrets, status, &excerpt);
                 Err(refused(status, excerpt))
             }
+        }
+    }
+}
+
+impl LoginState {
+    /// Discards the stored session if `rejection` suggests that it has expired.
+    fn discard_if_expired(&mut self, rejection: Rejection<'_>) {
+        let is_current_session =
+            self.session.as_ref().is_some_and(|stored| Arc::ptr_eq(stored, rejection.session));
+        if !is_current_session {
+            return; // Another request has renewed the session already.
+        }
+        if rejection.reply.status() == StatusCode::UNAUTHORIZED {
+            self.session = None;
+        } else if self.last_renewal_without_401.is_none_or(|at| at.elapsed() >= RENEWAL_COOLDOWN) {
+            // Other statuses do not prove expiry, so they cause at most one login in `RENEWAL_COOLDOWN`.
+            self.last_renewal_without_401 = Some(Instant::now());
+            self.session = None;
         }
     }
 }

@@ -115,16 +115,7 @@ impl EngineClient {
         let mut search = KubernetesSearch::default();
         if let Some(name) = namespace {
             search.within = format!("/namespaces/{}", percent_encode_value(name));
-            // A list in a missing namespace is empty and successful, which would remove all of its targets.
-            let request = Request::get(format!("/api/v1{}", search.within));
-            if let Err(error) = self.connection.read::<IgnoredAny>(&request).await {
-                match error.status() {
-                    Some(StatusCode::NOT_FOUND) => return Err(ListError::UnknownNamespace(name.to_owned())),
-                    // An account may be allowed to list workloads, but not to read their namespace.
-                    Some(StatusCode::FORBIDDEN) => {}
-                    _ => return Err(error.into()),
-                }
-            }
+            self.check_namespace_exists(name).await?;
         }
         for (api, plural) in
             [("autoscaling/v2", "horizontalpodautoscalers"), ("keda.sh/v1alpha1", "scaledobjects")]
@@ -142,6 +133,19 @@ impl EngineClient {
             warnings.push(format!("{problem}; check by hand that none of them scales a target"));
         }
         Ok(search)
+    }
+
+    /// Fails if the namespace does not exist. A list in a missing namespace is empty and successful, which would
+    /// remove all of its targets.
+    async fn check_namespace_exists(&self, name: &str) -> Result<(), ListError> {
+        let request = Request::get(format!("/api/v1/namespaces/{}", percent_encode_value(name)));
+        let Err(error) = self.connection.read::<IgnoredAny>(&request).await else { return Ok(()) };
+        match error.status() {
+            Some(StatusCode::NOT_FOUND) => Err(ListError::UnknownNamespace(name.to_owned())),
+            // An account may be allowed to list workloads, but not to read their namespace.
+            Some(StatusCode::FORBIDDEN) => Ok(()),
+            _ => Err(error.into()),
+        }
     }
 
     /// Lists the workloads of one kind by namespace and name, and marks those that something else scales.
@@ -162,12 +166,13 @@ impl EngineClient {
             found.insert(vec![metadata.namespace, metadata.name], state);
         })
         .await?;
+        let searches_all_namespaces = search.within.is_empty();
         for (labels, state) in &mut found {
             let [namespace, name] = &labels[..] else { continue };
             if let Some(note) = search.autoscaled.get(&[kind, namespace, name].map(str::to_owned)) {
                 *state = DiscoveredState::Contested(note);
-            } else if search.within.is_empty() && is_system_namespace(namespace) {
-                // A system namespace is searched only if it was asked for by name.
+            } else if searches_all_namespaces && is_system_namespace(namespace) {
+                // Workloads in a system namespace become targets only if the search names that namespace.
                 *state = DiscoveredState::Unfit(IN_SYSTEM_NAMESPACE);
             }
         }

@@ -69,7 +69,8 @@ impl ClusterCredentials {
         Ok(credentials)
     }
 
-    /// Returns the cached credentials, after renewing them if they are old or are the `rejected` ones.
+    /// Returns the cached credentials, after renewing them if they are old or are the `rejected` ones. If the
+    /// renewal fails, it returns the previous ones, unless they were rejected.
     pub(super) async fn current(
         &self,
         rejected: Option<&Arc<Session>>,
@@ -88,19 +89,8 @@ impl ClusterCredentials {
             }
         }
 
-        // Renew the credentials: run the kubeconfig's plugin, or without one, let `connect` read its files
-        // again.
-        let (issued, lifetime) = match &self.access.plugin {
-            Some(plugin) => {
-                let issued = plugin.run().await;
-                let lifetime = issued.as_ref().ok().and_then(PluginCredentials::lifetime);
-                (issued, lifetime.unwrap_or(Duration::MAX).min(MAX_PLUGIN_LIFETIME))
-            }
-            None => (Ok(PluginCredentials::default()), FILE_LIFETIME),
-        };
-        let result = issued.and_then(|issued| self.connect(issued)).map(Arc::new);
-        // If the renewal fails, fall back on the previous credentials, and try again later.
-        if let Err(KubeconfigError(error)) = &result
+        let renewed = self.renew().await;
+        if let Err(KubeconfigError(error)) = &renewed.result
             && let Some(Login { result: Ok(used), at, lifetime }) = &mut *latest
             && is_not_rejected(used)
         {
@@ -110,7 +100,21 @@ impl ClusterCredentials {
             *lifetime = FILE_LIFETIME;
             return Ok(Arc::clone(used));
         }
-        latest.insert(Login { result, at: Instant::now(), lifetime }).result.clone()
+        latest.insert(renewed).result.clone()
+    }
+
+    /// Gets new credentials. Runs the kubeconfig's plugin, or without one, reads the credential files again.
+    async fn renew(&self) -> Login {
+        let (issued, lifetime) = match &self.access.plugin {
+            Some(plugin) => {
+                let issued = plugin.run().await;
+                let lifetime = issued.as_ref().ok().and_then(PluginCredentials::lifetime);
+                (issued, lifetime.unwrap_or(Duration::MAX).min(MAX_PLUGIN_LIFETIME))
+            }
+            None => (Ok(PluginCredentials::default()), FILE_LIFETIME),
+        };
+        let result = issued.and_then(|issued| self.connect(issued)).map(Arc::new);
+        Login { result, at: Instant::now(), lifetime }
     }
 
     /// Builds a client from a plugin's credentials, or else from those in the kubeconfig.

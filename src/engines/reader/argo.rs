@@ -168,20 +168,12 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     let schedules = Vec::from_iter(
         spec.schedules.iter().chain([&spec.schedule]).map(String::as_str).filter(|text| !text.is_empty()),
     );
-    let parse = |schedule: &&str| to_timetable(schedule, spec.timezone.as_deref(), last_scheduled);
-    // The due times are known only if every schedule can be parsed.
-    let timetables: Option<Vec<Timetable>> = schedules.iter().map(parse).collect();
-    let timetables = timetables.filter(|timetables| !timetables.is_empty());
+    let timetables = parse_schedules(&schedules, spec.timezone.as_deref(), last_scheduled);
     let has_only_failed =
         timetables.as_ref().is_some_and(|timetables| has_only_failed(cron, workflows, timetables));
     let listed = list_runs(cron, workflows, timetables.as_deref().unwrap_or_default(), has_only_failed, now);
-    let find_error = |kind: &str| {
-        let condition =
-            status.conditions.iter().find(|condition| condition.kind == kind && condition.status == "True");
-        condition.map(|condition| bounded_text(&condition.message))
-    };
     let load_error =
-        find_error("SpecError").map(|error| LoadError { file: bounded_text(&metadata.name), error });
+        find_error(cron, "SpecError").map(|error| LoadError { file: bounded_text(&metadata.name), error });
     // If Argo cannot submit Workflows, that has been so since the first due time for which it started none.
     let first_unstarted =
         timetables.as_ref().and_then(|timetables| first_due_after(timetables, last_scheduled));
@@ -191,14 +183,14 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     Definition {
         is_paused: spec.suspend || is_stopped,
         schedule: Some(describe_schedule(&(schedules.join(" and ") + when_note), spec.timezone.as_deref())),
-        // `Brief` relies on the controller's count of successes. That stays zero if Workflows are deleted at
-        // once.
+        // `Brief` relies on the controller's count of successes, so it is not used if Workflows are deleted before
+        // they are counted.
         retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
         } else {
             Retention::Brief { successes: status.succeeded }
         },
-        trigger_failure: find_error("SubmissionError")
+        trigger_failure: find_error(cron, "SubmissionError")
             .map(|error| TriggerFailure { since: failing_since, error }),
         max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
         // Argo has stopped it, not a person. A limit of one failure makes it page if its last run failed.
@@ -217,6 +209,29 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     }
 }
 
+/// Parses a CronWorkflow's schedules. Returns `None` if there is none or any is invalid, because the due times are
+/// then unknown.
+fn parse_schedules(
+    schedules: &[&str],
+    zone: Option<&str>,
+    last_scheduled: UnixMillis,
+) -> Option<Vec<Timetable>> {
+    if schedules.is_empty() {
+        return None;
+    }
+    schedules.iter().map(|schedule| to_timetable(schedule, zone, last_scheduled)).collect()
+}
+
+/// Returns the message of the CronWorkflow's condition of this `kind`, if that condition holds.
+fn find_error(cron: &CronWorkflow, kind: &str) -> Option<String> {
+    let condition = cron
+        .status
+        .conditions
+        .iter()
+        .find(|condition| condition.kind == kind && condition.status == "True")?;
+    Some(bounded_text(&condition.message))
+}
+
 /// Translates a CronWorkflow's Workflows into runs, and accounts for those that Argo has deleted.
 /// `has_only_failed` means that every run since its creation has failed.
 fn list_runs(
@@ -226,7 +241,37 @@ fn list_runs(
     has_only_failed: bool,
     now: UnixMillis,
 ) -> ListedRuns {
-    let Object { metadata, status, .. } = cron;
+    let status = &cron.status;
+    let mut listed = list_existing_runs(cron, workflows);
+    let Some(Time(last_scheduled)) = status.last_scheduled_time else { return listed };
+    let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
+    let is_last_deleted = due_times.iter().all(|due| *due < last_scheduled);
+    let successes_kept_from = find_start_of_kept_successes(cron, &listed.runs, now);
+    let would_success_be_visible = has_only_failed || successes_kept_from.is_some();
+    if would_success_be_visible {
+        let would_last_success_be_kept =
+            successes_kept_from.is_none_or(|kept_from| kept_from < last_scheduled);
+        if is_last_deleted && would_last_success_be_kept {
+            // The last run is gone, and a success would not be, so it has failed.
+            listed.add_deleted_failure(last_scheduled);
+        }
+    } else {
+        // Any deleted run may have succeeded, and so have ended the failures before it.
+        let is_followed_by_deleted_run = |run: &Run| {
+            let mut later = due_times_after(timetables, run.due).take_while(|due| *due <= last_scheduled);
+            later.any(|due| !due_times.contains(&due))
+        };
+        listed.runs.retain(|run| run.failed_at().is_none() || !is_followed_by_deleted_run(run));
+        // If the controller has counted only successes, the deleted run is taken as one too.
+        let has_only_succeeded = status.succeeded > 0 && status.failed == 0;
+        listed.lacks_last_outcome = is_last_deleted && !has_only_succeeded;
+    }
+    listed
+}
+
+/// Translates the Workflows that still exist into runs.
+fn list_existing_runs(cron: &CronWorkflow, workflows: &[&Workflow]) -> ListedRuns {
+    let metadata = &cron.metadata;
     // An earlier CronWorkflow of this name can have left Workflows behind.
     let mut own = Vec::from_iter(
         workflows
@@ -243,29 +288,6 @@ fn list_runs(
         }
         listed.runs.insert(run);
         listed.causes.extend(to_cause(workflow));
-    }
-    let Some(Time(last_scheduled)) = status.last_scheduled_time else { return listed };
-    let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
-    let is_last_deleted = due_times.iter().all(|due| *due < last_scheduled);
-    let successes_kept_from = find_start_of_kept_successes(cron, &listed.runs, now);
-    let would_success_be_visible = has_only_failed || successes_kept_from.is_some();
-    if would_success_be_visible {
-        // The last run is gone, and a success would not be, so it has failed.
-        if is_last_deleted && successes_kept_from.is_none_or(|kept_from| kept_from < last_scheduled) {
-            listed.add_deleted_failure(last_scheduled);
-        }
-    } else {
-        // Any deleted run may have succeeded, so drop each failure that is followed by a due time without a
-        // record.
-        let is_followed_by_gap = |run: &Run| {
-            due_times_after(timetables, run.due)
-                .take_while(|due| *due <= last_scheduled)
-                .any(|due| !due_times.contains(&due))
-        };
-        listed.runs.retain(|run| run.failed_at().is_none() || !is_followed_by_gap(run));
-        // If the controller has counted only successes, the deleted run is taken as one too.
-        let has_only_succeeded = status.succeeded > 0 && status.failed == 0;
-        listed.lacks_last_outcome = is_last_deleted && !has_only_succeeded;
     }
     listed
 }

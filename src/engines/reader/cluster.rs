@@ -129,6 +129,7 @@ impl Cluster {
         }
     }
 
+    /// Reads all pages of a Kubernetes list. `list` is its path, which must already have a query string.
     async fn read_pages<T: DeserializeOwned>(&self, list: &str) -> Result<Vec<T>, RequestError> {
         #[derive(Deserialize)]
         #[serde(bound = "T: DeserializeOwned")]

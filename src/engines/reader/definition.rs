@@ -46,6 +46,8 @@ pub struct Definition {
     /// watcher sees later pauses and schedules itself.
     pub(crate) changed: Option<UnixMillis>,
     pub(crate) max_active_runs: Option<usize>,
+    /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
+    /// Argo set it, to 1, only once the engine has done so.
     pub(crate) failure_limit: Option<NonZeroU16>,
     pub(crate) due_times: DueTimes,
     /// The seconds of a minute at which it can be due, for an engine that does not mark manual runs.
@@ -178,18 +180,20 @@ impl Definition {
             DueTimes::SinceLastSuccess { timetables, after } => {
                 // A paused pipeline misses nothing after its last run.
                 let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
-                let mut from = *after;
-                // An engine that limits concurrent runs has skipped due times on purpose until the last
-                // success ended.
-                if self.max_active_runs.is_some()
-                    && let Some(ended) =
-                        records.runs.automatic_successes().next_back().and_then(Run::succeeded_at)
-                {
-                    from = from.max(ended);
-                }
+                let from = (*after).max(self.skipped_until(&records.runs).unwrap_or_default());
                 add_missed_runs(records, timetables, from, until);
                 first_due_after(timetables, now)
             }
+        }
+    }
+
+    /// Returns the time until which an engine that limits concurrent runs has skipped due times on purpose, which
+    /// is the end of the last automatic success.
+    fn skipped_until(&self, runs: &Runs) -> Option<UnixMillis> {
+        if self.max_active_runs.is_some() {
+            runs.automatic_successes().next_back()?.succeeded_at()
+        } else {
+            None
         }
     }
 

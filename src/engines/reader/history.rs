@@ -59,13 +59,7 @@ pub(super) async fn read_history<P: RunPages>(
     // Enough runs are needed from before `start`. Without a past period, every run counts as before it.
     let start = since.unwrap_or(UnixMillis::new(u64::MAX));
     let limit = if since.is_some() { MAX_PERIOD_RECORDS } else { MAX_SEARCHED_RECORDS };
-    let is_earlier = |run: &&Run| run.due < start;
-    let is_enough = |runs: &Runs| {
-        // Without a schedule, a page of manual runs shows that people start this pipeline.
-        let is_manual = pipeline.schedule.is_none() && runs.automatic().next().is_none();
-        (is_manual && runs.iter().any(|run| is_earlier(&run)))
-            || runs.automatic_successes().filter(is_earlier).count() >= SUCCESSES_NEEDED
-    };
+    let is_enough = |runs: &Runs| has_enough_runs_before(pipeline, runs, start);
     let mut records = Vec::new();
     let stop = read_pages(pages, Selection::All, limit, is_enough, &mut records).await?;
     let newest = pages.to_runs(&records);
@@ -77,20 +71,35 @@ pub(super) async fn read_history<P: RunPages>(
         history.period_cut_at = newest.iter().next().map(|oldest| oldest.due).filter(|due| *due > start);
     }
     let lacks_success = newest.iter().all(|run| run.succeeded_at().is_none());
-    if stop == Stop::Limit || (stop == Stop::Enough && lacks_success) {
-        // The newest runs have too few successes, so add one page of those.
+    let needs_older_successes = match stop {
+        Stop::Limit => true,
+        Stop::Enough => lacks_success,
+        Stop::EndOfList => false,
+    };
+    if needs_older_successes {
         let one_page_is_enough = |_: &Runs| true;
         let no_further_records = 0;
         read_pages(pages, Selection::Successes, no_further_records, one_page_is_enough, &mut records).await?;
     }
     // An old run that is stuck matters too. Without `known`, nothing rules one out.
     let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);
-    if stop != Stop::EndOfList && known.is_none_or(|known| known.iter().any(is_unseen)) {
+    let may_have_unseen_open_run = known.is_none_or(|known| known.iter().any(is_unseen));
+    if stop != Stop::EndOfList && may_have_unseen_open_run {
         let never_enough = |_: &Runs| false;
         read_pages(pages, Selection::Open, MAX_SEARCHED_RECORDS, never_enough, &mut records).await?;
     }
     history.runs = pages.to_runs(&records);
     Ok((history, records))
+}
+
+/// Returns whether `runs` reach back far enough to judge the pipeline from `start` on.
+fn has_enough_runs_before(pipeline: &Definition, runs: &Runs, start: UnixMillis) -> bool {
+    // Without a schedule, a page of manual runs shows that people start this pipeline, so one earlier run suffices.
+    let is_manual = pipeline.schedule.is_none() && runs.automatic().next().is_none();
+    if is_manual && runs.iter().any(|run| run.due < start) {
+        return true;
+    }
+    runs.automatic_successes().filter(|run| run.due < start).count() >= SUCCESSES_NEEDED
 }
 
 /// Adds pages to `records`, at least one, until there are enough runs or it has added `limit` records.
@@ -117,12 +126,7 @@ async fn read_pages<P: RunPages>(
         let has_grown_by_a_quarter = added - added_at_last_check > added_at_last_check / 4;
         if added >= limit || has_grown_by_a_quarter {
             added_at_last_check = added;
-            let mut runs = pages.to_runs(records);
-            // If the list is not ordered by due time, older runs may still have gaps, and do not count yet.
-            if let Some(complete_after) = pages.complete_after(records) {
-                runs.retain(|run| run.due > complete_after);
-            }
-            if is_enough(&runs) {
+            if is_enough(&runs_without_gaps(pages, records)) {
                 return Ok(Stop::Enough);
             }
         }
@@ -130,4 +134,14 @@ async fn read_pages<P: RunPages>(
             return Ok(Stop::Limit);
         }
     }
+}
+
+/// Translates `records` into runs. If the list is not ordered by due time, it omits the older runs, between which
+/// others may still be missing.
+fn runs_without_gaps<P: RunPages>(pages: &P, records: &[P::Record]) -> Runs {
+    let mut runs = pages.to_runs(records);
+    if let Some(complete_after) = pages.complete_after(records) {
+        runs.retain(|run| run.due > complete_after);
+    }
+    runs
 }

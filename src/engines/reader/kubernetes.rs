@@ -164,17 +164,8 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     }
     let causes = jobs.iter().filter_map(|job| Some((job.metadata.name.clone(), to_cause(job)?))).collect();
     let mut listed = ListedRuns { runs, causes, lacks_last_outcome: false };
-    // The last scheduled Job has failed if it is gone, and no success was recorded since. That does not
-    // follow while a Job is active, or if a short TTL can delete one before its success is recorded.
-    if let Some(Time(last_scheduled)) = status.last_schedule_time {
-        let is_job_gone = listed.runs.automatic().all(|run| run.due < last_scheduled);
-        let has_succeeded_since =
-            status.last_successful_time.is_some_and(|Time(success)| success >= last_scheduled);
-        let ttl_seconds = spec.job_template.spec.ttl_seconds_after_finished;
-        let has_short_ttl = ttl_seconds.is_some_and(|ttl| ttl < MIN_RELIABLE_TTL_SECONDS);
-        if is_job_gone && !has_succeeded_since && status.active.is_empty() && !has_short_ttl {
-            listed.add_deleted_failure(last_scheduled);
-        }
+    if let Some(due) = find_deleted_failure(cron_job, &listed.runs) {
+        listed.add_deleted_failure(due);
     }
     // Missed runs count only from the oldest success that is kept: manual successes can push the automatic
     // ones out of the history.
@@ -191,6 +182,20 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
         },
         ..metadata.to_definition(listed)
     }
+}
+
+/// Returns the due time of the last scheduled Job if that Job is gone and must have failed.
+fn find_deleted_failure(cron_job: &CronJob, runs: &Runs) -> Option<UnixMillis> {
+    let Object { spec, status, .. } = cron_job;
+    let Time(last_scheduled) = status.last_schedule_time?;
+    let is_job_gone = runs.automatic().all(|run| run.due < last_scheduled);
+    let has_succeeded_since =
+        status.last_successful_time.is_some_and(|Time(success)| success >= last_scheduled);
+    // A success may be unrecorded while a Job is active, or if a short TTL deletes the Job first.
+    let ttl_seconds = spec.job_template.spec.ttl_seconds_after_finished;
+    let has_short_ttl = ttl_seconds.is_some_and(|ttl| ttl < MIN_RELIABLE_TTL_SECONDS);
+    let may_lack_success = !status.active.is_empty() || has_short_ttl;
+    (is_job_gone && !has_succeeded_since && !may_lack_success).then_some(last_scheduled)
 }
 
 /// Rebuilds the newest success from the CronJob's status if its Job is gone. It counts as scheduled, because

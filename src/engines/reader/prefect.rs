@@ -148,15 +148,9 @@ impl Reader for PrefectReader {
                 };
             }
 
-            // Work out the next due time from these runs.
-            let mut records = Pipeline { runs: history.runs.clone(), ..Pipeline::default() };
-            deployment.describe(&mut records, None, now);
-            // A run seems overdue, but an earlier pause leaves the same gap as a dead scheduler. A planned
-            // future run shows that the scheduler works.
-            if records.has_own_trigger
-                && !deployment.is_paused
-                && records.next_due.is_none_or(|due| due <= now)
-            {
+            // An earlier pause leaves the same gap as a dead scheduler. A planned future run shows that the scheduler
+            // works.
+            if seems_overdue(deployment, &history.runs, now) {
                 history.planned = self.read_planned_run(&deployment.id, now).await?;
             }
             Ok(history)
@@ -190,6 +184,14 @@ impl Reader for PrefectReader {
             None => format!("{interface}/deployments/deployment/{}", percent_encode_value(&deployment.id)),
         })
     }
+}
+
+/// Returns whether an active deployment's `runs` show no due time in the future.
+fn seems_overdue(deployment: &Definition, runs: &Runs, now: UnixMillis) -> bool {
+    let mut records = Pipeline { runs: runs.clone(), ..Pipeline::default() };
+    deployment.describe(&mut records, None, now);
+    let should_run = records.has_own_trigger && !deployment.is_paused;
+    should_run && records.next_due.is_none_or(|due| due <= now)
 }
 
 impl PrefectReader {

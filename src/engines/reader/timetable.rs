@@ -85,18 +85,13 @@ fn parse(expression: &str, zone: &str) -> Option<(Cron, TimeZone)> {
 pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
     let parser = CronParser::builder().sloppy_ranges(true).build();
     let fields = Vec::from_iter(schedule.split_whitespace());
-    // A sixth field means seconds to the engines, but the library would read the first as seconds.
-    if fields.len() != FIELD_BOUNDS.len() {
+    let [_, _, days, _, weekdays] = fields[..] else {
+        // Accept a name such as `@daily`, but no sixth field: it means seconds to the engines, whereas the library
+        // would read the first field as seconds.
         return if schedule.starts_with('@') { parser.parse(schedule).ok() } else { None };
-    }
-    // `W` (nearest weekday) and `#` (nth weekday) are refused if both the days of the month and the weekdays
-    // are restricted, because the engines and the library then combine the two fields differently.
-    if let [_, _, days, _, weekdays] = fields[..] {
-        let is_wildcard = |field: &str| field == "*" || field == "?";
-        let has_extension = days.contains(['W', 'w']) || weekdays.contains('#');
-        if has_extension && !is_wildcard(days) && !is_wildcard(weekdays) {
-            return None;
-        }
+    };
+    if has_ambiguous_days(days, weekdays) {
+        return None;
     }
     let mut rewritten = Vec::new();
     for (index, field) in fields.iter().enumerate() {
@@ -104,6 +99,14 @@ pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
         rewritten.push(items.join(","));
     }
     parser.parse(&rewritten.join(" ")).ok()
+}
+
+/// Returns whether both day fields are restricted, and one uses `W` (nearest weekday) or `#` (nth weekday). The
+/// engines and the library then combine the two fields differently.
+fn has_ambiguous_days(days: &str, weekdays: &str) -> bool {
+    let is_wildcard = |field: &str| field == "*" || field == "?";
+    let has_extension = days.contains(['W', 'w']) || weekdays.contains('#');
+    has_extension && !is_wildcard(days) && !is_wildcard(weekdays)
 }
 
 /// Rewrites a range that wraps around, such as the hours `22-2`, as two ranges: `22-23,0-2`. Engines allow

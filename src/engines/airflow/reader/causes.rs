@@ -85,21 +85,9 @@ impl AirflowReader {
         let state = task.state.as_deref().unwrap_or_default();
         // A task stays in this state while it waits for a slot of its pool.
         if state == "scheduled"
-            && let Some(pool) = &task.pool
+            && let Some(cause) = self.explain_pool_wait(task).await
         {
-            let request = Request::get(format!("{}/pools/{}", self.base(), percent_encode_value(pool)));
-            let task = task_name(task);
-            let pool = bounded_text(pool);
-            match self.api.read::<Pool>(&request).await {
-                // An unlimited pool has -1 slots, and is never full.
-                Ok(Pool { slots, occupied_slots }) if slots >= 0 && occupied_slots >= slots => {
-                    return Ok(Some(Cause::PoolFull { task, pool }));
-                }
-                Err(RequestError::Refused { status: StatusCode::NOT_FOUND, is_from_api: true, .. }) => {
-                    return Ok(Some(Cause::PoolMissing { task, pool }));
-                }
-                Ok(_) | Err(_) => {}
-            }
+            return Ok(Some(cause));
         }
         let since = match state {
             "queued" => task.queued_when,
@@ -111,6 +99,24 @@ impl AirflowReader {
             state: bounded_text(state),
             since: since.map(|time| time.0),
         }))
+    }
+
+    /// Returns the cause if the task's pool is full or does not exist. Returns `None` if the pool cannot be read.
+    async fn explain_pool_wait(&self, task: &TaskInstance) -> Option<Cause> {
+        let pool = task.pool.as_ref()?;
+        let request = Request::get(format!("{}/pools/{}", self.base(), percent_encode_value(pool)));
+        let task = task_name(task);
+        let pool = bounded_text(pool);
+        match self.api.read::<Pool>(&request).await {
+            // An unlimited pool has -1 slots, and is never full.
+            Ok(Pool { slots, occupied_slots }) if slots >= 0 && occupied_slots >= slots => {
+                Some(Cause::PoolFull { task, pool })
+            }
+            Err(RequestError::Refused { status: StatusCode::NOT_FOUND, is_from_api: true, .. }) => {
+                Some(Cause::PoolMissing { task, pool })
+            }
+            Ok(_) | Err(_) => None,
+        }
     }
 
     /// Returns the first page of a run's tasks that are in one of `states`.

@@ -36,14 +36,8 @@ pub(super) fn to_listing(
         let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
         let was_recently_loaded =
             dag.last_parsed_time.is_some_and(|Time(parsed)| parsed >= now.minus(RECENTLY_LOADED));
-        let was_in_last_parse = last_parses
-            .get(&dag.fileloc)
-            .is_none_or(|parse_start| dag.last_parsed_time.is_some_and(|parsed| parsed >= *parse_start));
-        // An error marks every DAG that its file ever had. It applies only to those that were in the file's
-        // last successful parse, and to one that it names, such as a DAG with a cycle.
-        let is_broken = load_error
-            .as_ref()
-            .is_some_and(|LoadError { error, .. }| was_in_last_parse || names_dag(error, &dag.dag_id));
+        let last_parse = last_parses.get(&dag.fileloc).copied();
+        let is_broken = load_error.as_ref().is_some_and(|error| is_broken_by(&dag, error, last_parse));
         let dag = to_definition(dag, load_error);
         if !is_stale || is_broken {
             dags.push(dag);
@@ -54,6 +48,15 @@ pub(super) fn to_listing(
     }
     let load_errors = errors.map(|errors| errors.iter().map(to_load_error).collect());
     Listing { vanished, load_errors, ..Listing::of(dags) }
+}
+
+/// Returns whether an error in the DAG's file applies to this DAG. Airflow marks every DAG that the file ever had.
+/// The error applies only to those in the file's last successful parse, which started at `last_parse`, and to one
+/// that it names, such as a DAG with a cycle.
+fn is_broken_by(dag: &ListedDag, load_error: &LoadError, last_parse: Option<Time>) -> bool {
+    let was_in_last_parse =
+        last_parse.is_none_or(|start| dag.last_parsed_time.is_some_and(|parsed| parsed >= start));
+    was_in_last_parse || names_dag(&load_error.error, &dag.dag_id)
 }
 
 /// Returns, for each file, when its latest parse began. Storing a file's DAGs takes a while, so their times
@@ -95,14 +98,15 @@ fn find_load_error(dag: &ListedDag, errors: Option<&[ImportError]>) -> Option<Lo
     };
     // The flag stays set after a broken file is deleted, so it needs an error that still exists.
     let is_about_dag = |error: &&ImportError| {
-        let is_in_file = |path: &&String| {
-            // The error of a zip file can name the archive, and a DAG names the member.
-            path.strip_prefix(&error.filename)
-                .is_some_and(|member| member.is_empty() || member.starts_with('/'))
-        };
-        error.bundle_name == dag.bundle_name && paths.iter().any(is_in_file)
+        error.bundle_name == dag.bundle_name && paths.iter().any(|path| is_in_file(path, &error.filename))
     };
     errors.iter().find(is_about_dag).map(to_load_error)
+}
+
+/// Returns whether `path` is `file`, or a member of it. The error of a zip file can name the archive, whereas a DAG
+/// names the member.
+fn is_in_file(path: &str, file: &str) -> bool {
+    path.strip_prefix(file).is_some_and(|member| member.is_empty() || member.starts_with('/'))
 }
 
 fn to_load_error(error: &ImportError) -> LoadError {
@@ -162,15 +166,20 @@ pub(crate) fn find_next_due(
     {
         next_due = next_due.min(reported_earlier);
     }
-    // Also compute the first due time after the last run. If `max_active_runs` blocks new runs, and has done
-    // so only since a later time, start from then.
+    first_due_after_last_run(dag, records, last_due, next_run)
+        .map_or(next_due, |skipped| next_due.min(skipped))
+}
+
+/// Computes from the schedule the first due time after the last run. If `max_active_runs` blocks new runs, and has
+/// done so only since a later time, the search starts from then.
+fn first_due_after_last_run(
+    dag: &Definition,
+    records: &Pipeline,
+    last_due: Option<UnixMillis>,
+    next_run: UnixMillis,
+) -> Option<UnixMillis> {
     let blocked_since = dag.blocking_run(&records.runs).map(Run::ready_since);
+    let start = last_due.max(blocked_since)?;
     let known = KnownDueTimes { last_run: last_due, next_run };
-    let schedule = dag.schedule.as_deref().unwrap_or_default();
-    if let Some(start) = last_due.max(blocked_since)
-        && let Some(first_skipped) = first_due_after(schedule, known, start)
-    {
-        next_due = next_due.min(first_skipped);
-    }
-    next_due
+    first_due_after(dag.schedule.as_deref().unwrap_or_default(), known, start)
 }

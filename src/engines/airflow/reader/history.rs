@@ -11,7 +11,7 @@ use crate::{
     connection::Request,
     reader::{Definition, History},
 };
-use quorate_pipelines::{RunState, Runs, SUCCESSES_NEEDED, Trigger};
+use quorate_pipelines::{Run, RunState, Runs, SUCCESSES_NEEDED, Trigger};
 use quorate_types::{Millis, UnixMillis};
 
 /// The most runs to search for automatic ones. Only a DAG that scripts start all day has so many manual runs in between.
@@ -69,22 +69,11 @@ impl AirflowReader {
             reading.read_last_manual_success(start).await?;
         }
 
-        // An old run that is stuck matters too. Without `known`, nothing rules one out.
-        let may_have_older_open_runs = known.is_none_or(|known| {
-            known.iter().any(|run| run.state == RunState::Open && !reading.runs.contains_key(&run.id))
-        });
-        if has_older_runs && may_have_older_open_runs {
-            let never_enough = |_: &Reading<'_>| false;
-            reading
-                .read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, never_enough)
-                .await?;
+        if has_older_runs {
+            reading.read_older_open_runs(known).await?;
         }
 
-        let queue_times = reading.find_queue_times(now).await?;
-        let mut runs = Vec::from_iter(reading.runs.values().map(DagRun::to_run));
-        for run in &mut runs {
-            run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
-        }
+        let runs = reading.to_runs(now).await?;
         // If the limit was reached before the start of the period, the history covers only the time from
         // `oldest`.
         let period_cut_at = (stop == Stop::Limit && oldest > start).then_some(oldest);
@@ -193,6 +182,27 @@ impl Reading<'_> {
             wait = wait.times(2);
         }
         Ok(queue_times)
+    }
+
+    /// Adds the open runs that are older than those read so far, because a stuck run matters too. Sends no request
+    /// if `known`, the runs from the previous read, has no such run.
+    async fn read_older_open_runs(&mut self, known: Option<&Runs>) -> Result<(), RequestError> {
+        let is_open_and_unread = |run: &Run| run.state == RunState::Open && !self.runs.contains_key(&run.id);
+        if known.is_none_or(|known| known.iter().any(is_open_and_unread)) {
+            let never_enough = |_: &Self| false;
+            self.read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, never_enough).await?;
+        }
+        Ok(())
+    }
+
+    /// Translates the runs that were read, and estimates the queue times that Airflow 2 does not show.
+    async fn to_runs(&self, now: UnixMillis) -> Result<Vec<Run>, RequestError> {
+        let queue_times = self.find_queue_times(now).await?;
+        let mut runs = Vec::from_iter(self.runs.values().map(DagRun::to_run));
+        for run in &mut runs {
+            run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
+        }
+        Ok(runs)
     }
 
     async fn read_first_page(&mut self, query: &str) -> Result<Stop, RequestError> {

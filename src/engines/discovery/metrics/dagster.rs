@@ -140,40 +140,51 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
     for pool in items(&data["instance"]["concurrencyLimits"]) {
         let name = &pool["concurrencyKey"];
         let labels = json!({ "pool": name });
-        let own_runs = |status: &str| {
-            let runs = data[status]["results"].as_array()?;
-            Some(Vec::from_iter(runs.iter().filter(|run| needs_pool(data, run, name))))
-        };
-        let claimed = items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"]));
-        // Depending on the instance's settings, a slot is taken by a whole run or by a step.
-        let active = if limits_runs(data) {
-            own_runs("running").map(|runs| runs.len() as u64)
-        } else {
-            Some(claimed.count() as u64)
-        };
         // Send nothing for a pool whose counts are missing from the response.
-        let Some(active) = active else { continue };
+        let Some(active) = count_active_slots(data, pool, ended) else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
         let active_with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
         for (status, count) in [("pending", pending), ("active", active_with_leaks)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
         }
         // More slots do not help a run that a tag limit holds back.
-        let backlog = own_runs("queued").map(|runs| pending + tags.count_startable(data, runs.into_iter()));
+        let backlog = runs_of_pool(data, "queued", name)
+            .map(|runs| pending + tags.count_startable(data, runs.into_iter()));
         samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
         let limit = pool["limit"].as_u64();
         samples.extend(limit.map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)));
-        // A leaked slot matters only in a pool that has a backlog, no slot left, or no known limit.
+        // A leaked slot matters only in a pool that has a backlog or may be full.
         let has_backlog = backlog.unwrap_or(pending) > 0;
-        let assigned_slots = pool["assignedStepCount"].as_u64();
-        let may_be_full = limit.is_none_or(|limit| assigned_slots.is_some_and(|assigned| assigned >= limit));
-        if has_backlog || may_be_full {
+        if has_backlog || may_be_full(pool) {
             holders_of_contended_pools.extend(items(&pool["assignedStepRunIds"]));
         }
     }
     let leaks = ended.iter().filter(|run| holders_of_contended_pools.contains(run)).count();
     samples.push(gauge("dagster.ended_runs_with_slots", leaks as u64, &json!({})));
     samples
+}
+
+/// Counts the slots of a pool that are in use, without those that the `ended` runs have leaked. Depending on the
+/// instance's settings, a slot is taken by a whole run or by a step.
+fn count_active_slots(data: &Value, pool: &Value, ended: &[Value]) -> Option<u64> {
+    let count = if limits_runs(data) {
+        runs_of_pool(data, "running", &pool["concurrencyKey"])?.len()
+    } else {
+        items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"])).count()
+    };
+    Some(count as u64)
+}
+
+/// Returns the runs with this status that need the pool `name`, or `None` if the response lacks that list.
+fn runs_of_pool<'a>(data: &'a Value, status: &str, name: &Value) -> Option<Vec<&'a Value>> {
+    let runs = data[status]["results"].as_array()?;
+    Some(Vec::from_iter(runs.iter().filter(|run| needs_pool(data, run, name))))
+}
+
+/// Returns whether a pool has no slot left, or no known limit.
+fn may_be_full(pool: &Value) -> bool {
+    let Some(limit) = pool["limit"].as_u64() else { return true };
+    pool["assignedStepCount"].as_u64().is_some_and(|assigned| assigned >= limit)
 }
 
 /// Returns whether a run stays in the queue while this pool is full.

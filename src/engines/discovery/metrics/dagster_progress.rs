@@ -173,16 +173,9 @@ fn pool_steps(data: &Value) -> impl Iterator<Item = &Value> {
 /// of zero does not count as waiting, because it is held back on purpose.
 fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Limit<'a>> {
     let tags = TagLimits::new(data);
-    let mut limits = BTreeMap::<LimitName, Limit<'a>>::new();
+    let mut limits = BTreeMap::new();
     for pool in items(&data["instance"]["concurrencyLimits"]) {
-        for step in items(&pool["pendingSteps"]) {
-            let limit = limits.entry(pool_name(pool)).or_default();
-            if !step["assignedTimestamp"].is_null() {
-                limit.add_holder(&step["runId"], &step["assignedTimestamp"]);
-            } else if pool["limit"] != 0 {
-                limit.waits.extend(step["enqueuedTimestamp"].as_f64());
-            }
-        }
+        add_steps(&mut limits, pool);
     }
     for run in items(&data["running"]["results"]) {
         // A run occupies its pools if they limit whole runs, or while it starts and Dagster reserves slots
@@ -196,26 +189,42 @@ fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Lim
         limits.entry(LimitName::RunQueue).or_default().add_holder(&run["id"], &run["startTime"]);
     }
     for run in queued {
-        let applicable = run_limits(data, &tags, run);
-        if applicable.iter().any(|(_, size)| *size == 0) {
-            continue;
-        }
-        let mut waits_for = Vec::new();
-        for (name, size) in applicable {
-            let is_full = limits.get(&name).is_some_and(|limit| limit.holders.len() as u64 >= size);
-            if is_full {
-                waits_for.push(name);
-            }
-        }
-        // A run that no full limit explains waits for the run queue itself.
-        if waits_for.is_empty() {
-            waits_for.push(LimitName::RunQueue);
-        }
-        for name in waits_for {
+        for name in awaited_limits(&limits, run_limits(data, &tags, run)) {
             limits.entry(name).or_default().waits.extend(run["creationTime"].as_f64());
         }
     }
     limits
+}
+
+/// Adds each step of `pool` to the pool's limit, either as the holder of a slot or as waiting for one.
+fn add_steps<'a>(limits: &mut BTreeMap<LimitName, Limit<'a>>, pool: &'a Value) {
+    for step in items(&pool["pendingSteps"]) {
+        let limit = limits.entry(pool_name(pool)).or_default();
+        let has_slot = !step["assignedTimestamp"].is_null();
+        if has_slot {
+            limit.add_holder(&step["runId"], &step["assignedTimestamp"]);
+        } else if pool["limit"] != 0 {
+            limit.waits.extend(step["enqueuedTimestamp"].as_f64());
+        }
+    }
+}
+
+/// Returns the limits that a queued run waits for. `applicable` has the name and size of each limit on the run.
+fn awaited_limits(
+    limits: &BTreeMap<LimitName, Limit<'_>>,
+    applicable: Vec<(LimitName, u64)>,
+) -> Vec<LimitName> {
+    let mut full = Vec::new();
+    for (name, size) in applicable {
+        if size == 0 {
+            return Vec::new(); // The run is held back on purpose.
+        }
+        if limits.get(&name).is_some_and(|limit| limit.holders.len() as u64 >= size) {
+            full.push(name);
+        }
+    }
+    // A run that no full limit explains waits for the run queue itself.
+    if full.is_empty() { vec![LimitName::RunQueue] } else { full }
 }
 
 /// Returns the name and the size of each pool and tag limit that can keep a run in the queue.

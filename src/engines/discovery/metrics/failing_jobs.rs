@@ -68,15 +68,17 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
             let (_, failed_runs) = newest_and_count.entry(job).or_insert((run, 0));
             *failed_runs += 1;
         }
-        // A job that is missing from a truncated list may still be failing, so it is kept until it is too
-        // old.
         self.jobs.retain(|job, state| {
-            newest_and_count.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
+            // A job that is missing from a truncated list may still be failing, so it is kept until it is too old.
+            let may_be_cut_off = is_truncated && state.noticed_at.plus(FAILURE_AGE) > now;
+            newest_and_count.contains_key(job) || may_be_cut_off
         });
         for (job, (run, failed_runs)) in newest_and_count {
             let known = self.jobs.get(&job);
             // Runs overlap, so a new failure may show only in the number of failed runs.
-            if known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs) {
+            let has_new_failure =
+                known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs);
+            if has_new_failure {
                 let failures = known.map_or(0, |state| state.failures);
                 let read_at = known.map(|state| state.read_at).unwrap_or_default();
                 let state = JobState {

@@ -334,12 +334,8 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
         return Ok(0);
     }
     let mut filter = json!({ "work_pools": { "name": { "any_": [pool] } } });
-    // Exclude the runs that wait for a retry in their own process, because they need no slot.
-    let mut retried = late.clone();
-    retried["state"]["name"] = json!({ "any_": ["AwaitingRetry"] });
-    let retries = list_runs(api, &filter, &retried, "NEXT_SCHEDULED_START_TIME_ASC", RUNS_PER_PAGE).await?;
-    let in_process =
-        Vec::from_iter(retries.iter().filter(|run| retries_in_process(run)).map(|run| &run["id"]));
+    // Runs that wait for a retry in their own process need no slot.
+    let in_process = list_in_process_retries(api, &filter, &late).await?;
     late["id"] = json!({ "not_any_": in_process });
     filter["flow_runs"] = late.clone();
     let deployments = list_deployments(api, filter.clone()).await?;
@@ -354,6 +350,19 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
         held_by_queues += count_held_runs(api, queue, &late, &deployments).await?;
     }
     Ok(within_deployment_limits.saturating_sub(held_by_queues))
+}
+
+/// Returns the IDs of the `late` runs that wait for a retry in their own process. `pool_filter` selects the pool.
+async fn list_in_process_retries(
+    api: &EngineClient,
+    pool_filter: &Value,
+    late: &Value,
+) -> Result<Vec<Value>, ListError> {
+    let mut retried = late.clone();
+    retried["state"]["name"] = json!({ "any_": ["AwaitingRetry"] });
+    let retries =
+        list_runs(api, pool_filter, &retried, "NEXT_SCHEDULED_START_TIME_ASC", RUNS_PER_PAGE).await?;
+    Ok(retries.iter().filter(|run| retries_in_process(run)).map(|run| run["id"].clone()).collect())
 }
 
 /// Counts the late runs that exceed a queue's free slots. `late` is the filter that selects late runs. A

@@ -63,31 +63,32 @@ impl DagsterReader {
     /// looks for runs that have recently ended in it.
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let Load { limits, queue } = self.query(LOAD_QUERY, json!({})).await?;
-        let mut loads = Vec::from_iter(limits.concurrency_limits.iter().map(|pool| pool.load(&queue, now)));
-        // Each load comes with a time if it needs the second query: a run must have ended after that time.
-        let Some(earliest) = loads.iter().filter_map(|(_, must_end_after)| *must_end_after).min() else {
-            return Ok(loads.into_iter().map(|(load, _)| load).collect());
-        };
-        let data: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
-        for ((load, must_end_after), pool) in loads.iter_mut().zip(&limits.concurrency_limits) {
-            let Some(backlog) = &mut load.backlog else { continue };
-            let Some(must_end_after) = *must_end_after else { continue };
-            backlog.is_moving = runs(&data, "ended").any(|run| {
-                let mut pools = run["allPools"].as_array().into_iter().flatten();
-                // A run that was killed has ended without freeing its slot.
-                pools.any(|name| *name == load.name)
-                    && !pool.assigned_step_run_ids.contains(&run["runId"])
-                    && run["endTime"].as_f64().is_some_and(|ended| from_seconds(ended) > must_end_after)
-            });
+        let mut loads = Vec::new();
+        // The pools that need the second query, by index, each with the time after which a run must have ended.
+        let mut undecided = Vec::new();
+        for (index, pool) in limits.concurrency_limits.iter().enumerate() {
+            let (load, moving_since) = pool.load(&queue, now);
+            if load.backlog.is_some_and(|backlog| backlog.waiting > 0 && !backlog.is_moving) {
+                undecided.push((index, moving_since));
+            }
+            loads.push(load);
         }
-        Ok(loads.into_iter().map(|(load, _)| load).collect())
+        let Some(earliest) = undecided.iter().map(|(_, since)| *since).min() else { return Ok(loads) };
+
+        let ended: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
+        for (index, since) in undecided {
+            let pool = &limits.concurrency_limits[index];
+            if let Some(backlog) = &mut loads[index].backlog {
+                backlog.is_moving = runs(&ended, "ended").any(|run| pool.was_freed_by(run, since));
+            }
+        }
+        Ok(loads)
     }
 }
 
 impl Pool {
-    /// Returns the pool's load. If work waits and no step shows progress, it also returns the time after
-    /// which a run must have ended for the backlog to count as moving.
-    fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, Option<UnixMillis>) {
+    /// Returns the pool's load, and the time after which there must be progress for its backlog to count as moving.
+    fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, UnixMillis) {
         let name = json!(self.concurrency_key);
         let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
         let used_slots = if limits_runs(queue) {
@@ -108,21 +109,34 @@ impl Pool {
         let step_waits = waiting_steps.map(|step| step.enqueued_timestamp);
         let run_waits = own_runs("queued").filter_map(|run| run["creationTime"].as_f64());
         let oldest_wait = step_waits.chain(run_waits).map(from_seconds).min();
-        // Only progress after this time shows that the backlog is moving.
         let since = Backlog::moving_since(oldest_wait, now);
-        // A step that got its slot only after a wait has taken it from a step that ended.
-        backlog.is_moving = self.pending_steps.iter().any(|step| {
-            let Some(assigned) = step.assigned_timestamp.map(from_seconds) else { return false };
-            let has_waited = assigned > from_seconds(step.enqueued_timestamp).plus(MIN_WAIT);
-            has_waited && assigned > since
-        });
+        backlog.is_moving = self.pending_steps.iter().any(|step| step.took_over_slot_after(since));
         let load = PoolLoad {
             name: self.concurrency_key.clone(),
             slots: self.limit,
             used_slots,
             backlog: Some(backlog),
         };
-        (load, (backlog.waiting > 0 && !backlog.is_moving).then_some(since))
+        (load, since)
+    }
+
+    /// Returns whether `run` has freed a slot of this pool by ending after `since`.
+    fn was_freed_by(&self, run: &Value, since: UnixMillis) -> bool {
+        let used_pool =
+            run["allPools"].as_array().into_iter().flatten().any(|name| *name == self.concurrency_key);
+        // A run that was killed has ended without freeing its slot.
+        let still_holds_slot = self.assigned_step_run_ids.contains(&run["runId"]);
+        let has_ended_since = run["endTime"].as_f64().is_some_and(|ended| from_seconds(ended) > since);
+        used_pool && !still_holds_slot && has_ended_since
+    }
+}
+
+impl Step {
+    /// Returns whether the step got its slot after `since`, from a step that ended. A wait for the slot shows that.
+    fn took_over_slot_after(&self, since: UnixMillis) -> bool {
+        let Some(assigned) = self.assigned_timestamp.map(from_seconds) else { return false };
+        let has_waited = assigned > from_seconds(self.enqueued_timestamp).plus(MIN_WAIT);
+        has_waited && assigned > since
     }
 }
 

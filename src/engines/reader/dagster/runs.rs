@@ -120,18 +120,23 @@ impl DagsterReader {
             let newest = self.list_attempts(&of_job, None);
             attempts.extend(newest.await?.into_iter().filter(|attempt| attempt.trigger_name().is_none()));
         }
-        // A retry takes its trigger and due time from its first attempt, which may be older than these pages.
-        let read_ids = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
-        let first_attempt_ids =
-            BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
-        let unread_ids = Vec::from_iter(first_attempt_ids.difference(&read_ids).copied());
-        let first_attempts = self.find_attempts(&unread_ids).await?;
+        let first_attempts = self.read_missing_first_attempts(&attempts).await?;
         attempts.extend(first_attempts);
         // A scheduled run was due at its tick, not at its creation.
         if names.is_schedule {
             pages.read_tick_times(attempts.len()).await?;
         }
         Ok(History { runs: pages.to_runs(&attempts), ..history })
+    }
+
+    /// Reads the first attempts that the retries among `attempts` refer to, but that are not among them. A retry
+    /// takes its trigger and due time from its first attempt.
+    async fn read_missing_first_attempts(&self, attempts: &[Attempt]) -> Result<Vec<Attempt>, RequestError> {
+        let read_ids = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
+        let first_attempt_ids =
+            BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
+        let unread_ids = Vec::from_iter(first_attempt_ids.difference(&read_ids).copied());
+        self.find_attempts(&unread_ids).await
     }
 
     /// Returns the known runs that have ended since `since`. A pipeline with a new run or a retry is returned
@@ -153,26 +158,9 @@ impl DagsterReader {
         // The list is newest first, so this takes only each run's latest attempt.
         for attempt in attempts.iter().filter(|attempt| seen_runs.insert(attempt.root())) {
             let Some(Origin { location, repository }) = &attempt.origin else { continue };
-            for Known { pipeline, runs } in
-                by_job.get(&[&**location, repository, &attempt.job_name]).into_iter().flatten()
-            {
-                let names = Names::of(pipeline);
-                // A manual run belongs to every pipeline of its job, except in the job of all assets.
-                let is_own =
-                    attempt.trigger_name().map_or(names.job != ALL_ASSETS_JOB, |name| name == names.trigger);
-                let is_first_attempt = attempt.root_run_id.is_none();
-                match runs.iter().find(|run| run.id == attempt.root()) {
-                    // The run's state has not changed.
-                    Some(run) if run.state == attempt.state() => {}
-                    // The run has ended without a retry.
-                    Some(run) if is_first_attempt && run.state == RunState::Open => {
-                        let changed = Run { state: attempt.state(), ..run.clone() };
-                        changes.runs.entry(pipeline.id.clone()).or_default().push(changed);
-                    }
-                    // The run is new, but belongs to another schedule or sensor of this job.
-                    None if !is_own => {}
-                    Some(_) | None => changes.stale.push(pipeline.id.clone()),
-                }
+            let job = [&**location, repository, &attempt.job_name];
+            for known in by_job.get(&job).into_iter().flatten() {
+                record_change(&mut changes, known, attempt);
             }
         }
         Ok(changes)
@@ -213,6 +201,29 @@ impl DagsterReader {
         let summary = step.map_or(status, |step| format!("step {} failed", bounded_text(&step)));
         let error = error.as_ref().map(PythonError::root_cause).or(message.as_deref().map(bounded_text));
         Ok(Some(Cause::Reported { summary, error }))
+    }
+}
+
+/// Compares a run's latest attempt with the known runs of one pipeline of its job, and adds any difference to
+/// `changes`.
+fn record_change(changes: &mut Changes, known: &Known<'_>, attempt: &Attempt) {
+    let Known { pipeline, runs } = known;
+    let names = Names::of(pipeline);
+    // A manual run belongs to every pipeline of its job, except in the job of all assets.
+    let is_own = attempt.trigger_name().map_or(names.job != ALL_ASSETS_JOB, |name| name == names.trigger);
+    let is_first_attempt = attempt.root_run_id.is_none();
+    match runs.iter().find(|run| run.id == attempt.root()) {
+        // The run's state has not changed.
+        Some(run) if run.state == attempt.state() => {}
+        // The run has ended without a retry.
+        Some(run) if is_first_attempt && run.state == RunState::Open => {
+            let changed = Run { state: attempt.state(), ..run.clone() };
+            changes.runs.entry(pipeline.id.clone()).or_default().push(changed);
+        }
+        // The run is new, but belongs to another schedule or sensor of this job.
+        None if !is_own => {}
+        // The run is new or was retried, so the pipeline's history must be read again.
+        Some(_) | None => changes.stale.push(pipeline.id.clone()),
     }
 }
 

@@ -102,6 +102,8 @@ impl DagsterReader {
         };
         let searches = Vec::from_iter(pipelines.iter().filter_map(to_search));
         let last_good = self.search(&searches).await?;
+
+        // Then reuse the earlier result, or bisect the time since that tick for the first failure.
         let mut starts = BTreeMap::new();
         // In each of these periods, the tick at `before` has failed, and none up to `after` has.
         let mut periods = Vec::new();
@@ -109,11 +111,12 @@ impl DagsterReader {
             let id = search.names.id();
             let failing_after = good.unwrap_or(search.after);
             let has_no_good_tick = good.is_none() && search.after == oldest_tick_time(now);
-            // The previous result still holds if no tick has worked since.
+            let has_only_failed_since = |start: &FailureStart| failing_after < start.at || has_no_good_tick;
             if let Some(start) = earlier.get(&id)
                 && start.is_searched
-                && (failing_after < start.at || has_no_good_tick)
+                && has_only_failed_since(start)
             {
+                // The previous search's result still holds.
                 starts.insert(id, start.at);
             } else {
                 periods.push(Search { statuses: FAILED, after: failing_after, ..search });

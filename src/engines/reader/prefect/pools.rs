@@ -102,6 +102,27 @@ impl PrefectReader {
         pools: &[&Queue],
         now: UnixMillis,
     ) -> Result<BTreeMap<String, Option<Backlog>>, RequestError> {
+        let (mut late, unread) = self.read_late_runs(pools).await?;
+
+        self.retain_startable(&mut late).await?;
+        let last_ends = self.read_last_ends(pools, now).await?;
+        let mut backlogs = BTreeMap::new();
+        for pool in pools {
+            let its_runs = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
+            let last_end = last_ends.get(&pool.id).copied();
+            let is_moving = !its_runs.is_empty() && is_moving(&its_runs, last_end, now);
+            let was_read = !unread.iter().any(|other| other.id == pool.id);
+            let backlog = Backlog { waiting: its_runs.len() as u64, is_moving };
+            backlogs.insert(pool.id.clone(), was_read.then_some(backlog));
+        }
+        Ok(backlogs)
+    }
+
+    /// Reads up to [`MAX_PAGES_OF_LATE_RUNS`]. Returns the late runs, and the pools whose runs were not reached.
+    async fn read_late_runs<'a>(
+        &self,
+        pools: &[&'a Queue],
+    ) -> Result<(Vec<PoolRun>, Vec<&'a Queue>), RequestError> {
         // A few pools can fill a page, so each further page is only for the pools that have not appeared yet.
         let mut late = Vec::new();
         let mut unread = pools.to_vec();
@@ -120,19 +141,7 @@ impl PrefectReader {
             unread.retain(|pool| !is_read(pool));
             late.extend(page);
         }
-
-        self.retain_startable(&mut late).await?;
-        let last_ends = self.read_last_ends(pools, now).await?;
-        let mut backlogs = BTreeMap::new();
-        for pool in pools {
-            let its_runs = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
-            let last_end = last_ends.get(&pool.id).copied();
-            let is_moving = !its_runs.is_empty() && is_moving(&its_runs, last_end, now);
-            let was_read = !unread.iter().any(|other| other.id == pool.id);
-            let backlog = Backlog { waiting: its_runs.len() as u64, is_moving };
-            backlogs.insert(pool.id.clone(), was_read.then_some(backlog));
-        }
-        Ok(backlogs)
+        Ok((late, unread))
     }
 
     /// Returns the oldest late runs of these pools, and whether there are no others.

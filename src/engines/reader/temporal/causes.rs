@@ -67,28 +67,24 @@ impl TemporalReader {
         let activity = described.pending_activities.iter().max_by_key(|activity| activity.attempt);
         let summary = match (&described.pending_workflow_task, activity) {
             (Some(task), _) if task.attempt > 1 => {
-                format!("its workflow task keeps failing, now in attempt {}", task.attempt)
+                let summary = format!("its workflow task keeps failing, now in attempt {}", task.attempt);
+                // A workflow task's error is only in the history, whereas an activity's is in the description.
+                let error = self.read_task_failure(id).await.ok().flatten();
+                return Ok(Some(Cause::Reported { summary, error }));
             }
             (Some(_), _) => format!("it waits for a worker on the task queue {queue}"),
             (None, Some(activity)) => {
                 let name = bounded_text(&activity.activity_type.name);
-                match activity.attempt {
-                    2.. => format!("the activity {name} keeps failing, now in attempt {}", activity.attempt),
-                    _ if activity.state.ends_with("SCHEDULED") => {
-                        format!("the activity {name} waits for a worker")
-                    }
-                    _ => format!("the activity {name} has not ended"),
+                if activity.attempt > 1 {
+                    format!("the activity {name} keeps failing, now in attempt {}", activity.attempt)
+                } else if activity.state.ends_with("SCHEDULED") {
+                    format!("the activity {name} waits for a worker")
+                } else {
+                    format!("the activity {name} has not ended")
                 }
             }
             (None, None) => return Ok(None),
         };
-        // A workflow task's error is only in the history, whereas an activity's is in the description.
-        if described.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1) {
-            return Ok(Some(Cause::Reported {
-                summary,
-                error: self.read_task_failure(id).await.ok().flatten(),
-            }));
-        }
         let error = activity.and_then(|activity| activity.last_failure.as_ref()).map(Failure::root_cause);
         Ok(Some(Cause::Reported { summary, error }))
     }

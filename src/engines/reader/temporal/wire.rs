@@ -146,6 +146,7 @@ impl Schedule {
             retention: Retention::Days,
             // Assume the default overlap policy, which allows one run at a time. The list does not show it.
             max_active_runs: Some(1),
+            // Temporal has paused it, not a person. A limit of one failure makes it page if its last run failed.
             failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
             due_times: info
                 .future_action_times
@@ -218,11 +219,14 @@ pub(in crate::reader) fn to_runs<'a>(
         let due = execution.due();
         runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
     }
-    // While Temporal has paused the Schedule after a failure, ignore manual successes. Otherwise a successful
-    // test would end the page, although nobody has resumed it.
-    let is_test =
-        |run: &Run| schedule.failure_limit.is_some() && !run.is_automatic() && run.succeeded_at().is_some();
-    runs.into_values().filter(|run| !is_test(run)).collect()
+    let mut runs = Vec::from_iter(runs.into_values());
+    // A Schedule has a failure limit only while Temporal has paused it after a failure.
+    let is_paused_by_failure = schedule.failure_limit.is_some();
+    if is_paused_by_failure {
+        // Ignore manual successes. Otherwise a successful test would end the page, although nobody has resumed it.
+        runs.retain(|run| run.is_automatic() || run.succeeded_at().is_none());
+    }
+    runs.into()
 }
 
 fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {

@@ -131,28 +131,30 @@ impl Run {
         subjects
     }
 
-    /// Returns whether the run's success ends the failures of `job`.
+    /// Returns whether the run's success ends the failures of `job`. The run must cover the job's partitions, and
+    /// include its subject (ops, an asset or a check).
     pub(super) fn resets(&self, job: &DagsterJob) -> bool {
-        let subjects = self.subjects();
-        // A run counts for what it has selected, and in these cases also for more.
-        let is_included_indirectly = match &job.subject {
+        self.covers(job) && (self.subjects().contains(&job.subject) || self.includes_indirectly(&job.subject))
+    }
+
+    /// Returns whether the run counts for `subject` even if it has not selected it.
+    fn includes_indirectly(&self, subject: &Subject) -> bool {
+        match subject {
             // A run that completes a job counts for every selection of that job's ops (steps).
             Subject::Job { ops, .. } => {
-                self.completes_its_job() && self.job_with_ops(ops.clone()) == job.subject
+                self.completes_its_job() && self.job_with_ops(ops.clone()) == *subject
             }
             // Without a selection of checks, a run has all checks of its assets.
             Subject::Check { path, .. } if self.asset_check_selection.is_none() => {
-                subjects.contains(&Subject::Asset(path.clone()))
+                self.subjects().contains(&Subject::Asset(path.clone()))
             }
-            Subject::Check { .. } => self.checks().any(|check| check == job.subject),
+            Subject::Check { .. } => self.checks().any(|check| check == *subject),
             // The retry of an asset whose check has failed selects only that check.
             Subject::Asset(path) => {
                 self.is_asset_retry()
                     && self.asset_check_selection.iter().flatten().any(|check| check.asset_key.path == *path)
             }
-        };
-        let is_for_same_partitions = self.covers(job);
-        is_for_same_partitions && (is_included_indirectly || subjects.contains(&job.subject))
+        }
     }
 
     /// Returns the keys of the failure counts to which this run's failure adds. Each job, asset or check that

@@ -56,6 +56,38 @@ impl Overdue {
                 .any(|run| run["deployment_id"] == deployment["id"] && run["work_queue_id"].is_string())
         })
     }
+
+    /// Adds the runs that match `run_filter`, of either the paused or the unpaused deployments, and those
+    /// deployments. Marks the result as incomplete if there are more than [`MAX_PAGES`].
+    async fn read_pages(
+        &mut self,
+        api: &EngineClient,
+        run_filter: &Value,
+        is_paused: bool,
+        sort: &str,
+    ) -> Result<(), ListError> {
+        let mut listed_ids: BTreeSet<String> = BTreeSet::new();
+        for _ in 0..MAX_PAGES {
+            // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
+            let scope = json!({ "deployments": { "paused": { "eq_": is_paused }, "id": { "not_any_": listed_ids } } });
+            let page = list_runs(api, &scope, run_filter, sort, RUNS_PER_PAGE).await?;
+            let mut ids: BTreeSet<String> = BTreeSet::new();
+            for run in &page {
+                ids.insert(deserialize_field(run, "/deployment_id")?);
+            }
+            // Unpaused deployments are needed too, because inactive schedules pause one without setting
+            // `paused`.
+            self.deployments.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
+            listed_ids.extend(ids);
+            let is_last_page = page.len() < RUNS_PER_PAGE;
+            self.runs.extend(page);
+            if is_last_page {
+                return Ok(());
+            }
+        }
+        self.is_complete = false;
+        Ok(())
+    }
 }
 
 struct Stall {
@@ -130,34 +162,12 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, Li
         "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
         "expected_start_time": { "before_": format_time(now.minus(USUAL_WAIT)) },
     });
-    let mut runs = Vec::new();
-    let mut deployments = Vec::new();
-    let mut is_complete = true;
+    let mut found = Overdue { runs: Vec::new(), deployments: Vec::new(), is_complete: true };
     // Of a paused deployment, read the newest runs: only those requested after the pause count.
     for (is_paused, sort) in [(false, "EXPECTED_START_TIME_ASC"), (true, "EXPECTED_START_TIME_DESC")] {
-        let mut listed_ids: BTreeSet<String> = BTreeSet::new();
-        let mut is_last = false;
-        for _ in 0..MAX_PAGES {
-            // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
-            let scope = json!({ "deployments": { "paused": { "eq_": is_paused }, "id": { "not_any_": listed_ids } } });
-            let page = list_runs(api, &scope, &overdue, sort, RUNS_PER_PAGE).await?;
-            let mut ids: BTreeSet<String> = BTreeSet::new();
-            for run in &page {
-                ids.insert(deserialize_field(run, "/deployment_id")?);
-            }
-            // Unpaused deployments are needed too, because inactive schedules pause one without setting
-            // `paused`.
-            deployments.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
-            listed_ids.extend(ids);
-            is_last = page.len() < RUNS_PER_PAGE;
-            runs.extend(page);
-            if is_last {
-                break;
-            }
-        }
-        is_complete &= is_last;
+        found.read_pages(api, &overdue, is_paused, sort).await?;
     }
-    Ok(Overdue { runs, deployments, is_complete })
+    Ok(found)
 }
 
 /// Groups the overdue runs by what they wait for, and returns when the oldest of each group began to wait.
@@ -171,17 +181,12 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
             None => format!("/deployments/{deployment}"),
         };
         let is_pending = run["state_type"] == "PENDING";
-        // This run waits for its own retry delay, not for a worker or a slot.
         if retries_in_process(run) {
-            continue;
+            continue; // The run waits for its own retry delay, not for a worker or a slot.
         }
-        let ready_at =
-            if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
-        // A deployment's concurrency limit reschedules a run each time it refuses it, so count from the
-        // original due time. Without a recent refusal, the run waits for its pool or a worker instead.
-        let is_recently_rescheduled = parse_time(ready_at).unwrap_or(now) > now.minus(USUAL_WAIT);
-        let is_refused = run["state_name"] == "AwaitingConcurrencySlot" && is_recently_rescheduled;
-        let since = if is_refused { &run["expected_start_time"] } else { ready_at };
+        let is_refused = is_refused_by_deployment_limit(run, now);
+        // Each refusal reschedules the run, so count from its original due time.
+        let since = if is_refused { &run["expected_start_time"] } else { ready_time(run) };
         if is_covered_by_pause(run, since, &overdue.deployments) {
             continue;
         }
@@ -190,6 +195,22 @@ fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixM
         *oldest = parse_time(since).unwrap_or(now).min(*oldest);
     }
     Ok(waits)
+}
+
+/// Returns when a pending run entered that state, or when a scheduled run is next due.
+fn ready_time(run: &Value) -> &Value {
+    if run["state_type"] == "PENDING" {
+        &run["state"]["timestamp"]
+    } else {
+        &run["next_scheduled_start_time"]
+    }
+}
+
+/// Returns whether the deployment's concurrency limit has recently refused the run. After an older refusal, the run
+/// waits for its pool or a worker instead.
+fn is_refused_by_deployment_limit(run: &Value, now: UnixMillis) -> bool {
+    let is_recently_rescheduled = parse_time(ready_time(run)).unwrap_or(now) > now.minus(USUAL_WAIT);
+    run["state_name"] == "AwaitingConcurrencySlot" && is_recently_rescheduled
 }
 
 /// Measures for how long the runs of one `wait`, which began at `since`, have seen no progress. What counts
@@ -219,15 +240,7 @@ async fn read_stall(
         // Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
         last_end(api, &own_scope, since).await?
     } else if let Some(pool) = pool {
-        // If the queue's own limit is full, only its runs can free a slot. Otherwise any run in the pool can.
-        let pool_scope = json!({ "work_pools": { "name": { "any_": [pool] } } });
-        let scope = if is_full(api, &queue_or_deployment).await? { own_scope } else { pool_scope };
-        let ended = last_end(api, &scope, now).await?;
-        let alive = last_heartbeat(api, &scope, now).await?;
-        let last_run_activity = ended.max(alive);
-        let last_worker_poll = parse_time(&queue_or_deployment["last_polled"]);
-        // Progress needs both a worker that polls, and runs that end or are alive.
-        last_worker_poll.zip(last_run_activity).map(|(poll, activity)| poll.min(activity))
+        last_queue_progress(api, &queue_or_deployment, own_scope, pool, now).await?
     } else {
         // Without a pool, the runs need only the process that serves their deployment.
         parse_time(&queue_or_deployment["last_polled"])
@@ -238,6 +251,25 @@ async fn read_stall(
         name: deserialize_field(&queue_or_deployment, "/name")?,
         seconds,
     })
+}
+
+/// Returns when a work queue in `pool` last made progress. That needs both a worker that polls, and runs that end
+/// or are alive. `queue_scope` is the filter for the queue's runs.
+async fn last_queue_progress(
+    api: &EngineClient,
+    queue: &Value,
+    queue_scope: Value,
+    pool: &str,
+    now: UnixMillis,
+) -> Result<Option<UnixMillis>, ListError> {
+    // If the queue's own limit is full, only its runs can free a slot. Otherwise any run in the pool can.
+    let pool_scope = json!({ "work_pools": { "name": { "any_": [pool] } } });
+    let scope = if is_full(api, queue).await? { queue_scope } else { pool_scope };
+    let ended = last_end(api, &scope, now).await?;
+    let alive = last_heartbeat(api, &scope, now).await?;
+    let last_run_activity = ended.max(alive);
+    let last_worker_poll = parse_time(&queue["last_polled"]);
+    Ok(last_worker_poll.zip(last_run_activity).map(|(poll, activity)| poll.min(activity)))
 }
 
 fn is_switched_off(pool_or_queue: &Value) -> bool {
