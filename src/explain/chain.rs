@@ -280,10 +280,7 @@ impl<'a> ChainWalk<'a> {
         if let PolicyDecision::Held { why: why @ HoldReason::Unwitnessed { .. } } = decision {
             return Err(holds::obstacle(why, self.policy, action));
         }
-        // The planner may have stopped before it checked the witnesses, so their findings are checked here.
-        if !action.witnesses.is_empty() && action.witnesses.iter().all(|name| self.has_proven_symptom(name)) {
-            self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
-        }
+        self.pass_witnesses(action);
         if let Some(shadow) = self.shadow_obstacle(action) {
             return Err(shadow);
         }
@@ -295,22 +292,36 @@ impl<'a> ChainWalk<'a> {
         if let Some(veto) = self.evaluation.veto(self.index) {
             return Err(vetoes::obstacle(veto));
         }
-        // A template's halt does not end by itself, so it is reported before any cooldown. It still allows
-        // rollbacks, so it only explains a decision to hold back.
+        self.check_lasting_obstacles(action)?;
+        self.check_planner_decision(action)
+    }
+
+    /// Records the witness link as satisfied if every witness has a proven symptom. The planner may have stopped
+    /// before it checked them.
+    fn pass_witnesses(&mut self, action: &PolicyAction) {
+        if !action.witnesses.is_empty() && action.witnesses.iter().all(|name| self.has_proven_symptom(name)) {
+            self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
+        }
+    }
+
+    /// Returns, as the error, an obstacle that does not end by itself: a template's halt, or a dead end such as a
+    /// pool at its `max`. These explain more than the cooldown or budget that the planner may have named.
+    fn check_lasting_obstacles(&self, action: &PolicyAction) -> Check {
+        let (decision, _) = self.evaluation.decision(self.index);
+        // A halt still allows rollbacks, so it only explains a decision to hold back.
         if matches!(decision, PolicyDecision::Held { .. })
             && let Some(halt) = self.halt(action)
         {
             return Err(halt);
         }
-        // A dead end, such as a pool at its `max`, explains more than a cooldown or a budget. A hold that
-        // people have chosen takes precedence over both.
-        let is_deliberate = self.pending_approval().is_some()
+        let is_held_by_people = self.pending_approval().is_some()
             || matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
-        if !is_deliberate && let Some(dead_end) = self.dead_end(action) {
-            // A freeze may apply although the planner gave another reason.
-            return Err(self.deliberate_hold(action).unwrap_or(dead_end));
+        if is_held_by_people {
+            return Ok(()); // Their choice takes precedence over a dead end.
         }
-        self.check_planner_decision(action)
+        let Some(dead_end) = self.dead_end(action) else { return Ok(()) };
+        // A freeze may apply although the planner gave another reason.
+        Err(self.deliberate_hold(action).unwrap_or(dead_end))
     }
 
     fn has_proven_symptom(&self, policy: &str) -> bool {
@@ -433,22 +444,16 @@ impl<'a> ChainWalk<'a> {
             return limit;
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
-        let state = self.cycle.state();
-        let paused_by = state.genesis().target_index(&action.target).and_then(|index| state.paused_by(index));
         if *why == HoldReason::PausedByHand
-            && let Some(proposal) = paused_by
+            && let Some(index) = self.cycle.state().genesis().target_index(&action.target)
+            && let Some(proposal) = self.cycle.state().paused_by(index)
         {
             obstacle.step.detail += &format!("; {proposal} paused it");
         }
         // The planner checks its limits first. If nothing is left to do, no plan follows when the limit ends,
         // so that is the better explanation.
         let is_limit = holds::LIMIT_CHECKS.iter().any(|(link, _)| *link == obstacle.step.link);
-        if is_limit && self.symptom().is_some_and(|finding| self.demand(action, finding) == Demand::Met) {
-            let why = if self.evaluation.is_answered(&self.policy.name) {
-                HoldReason::Answered
-            } else {
-                HoldReason::Noop
-            };
+        if is_limit && let Some(why) = self.reason_for_no_change(action) {
             return holds::obstacle(&why, self.policy, action);
         }
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
@@ -460,5 +465,16 @@ impl<'a> ChainWalk<'a> {
             obstacle = obstacle.about(plan.document.seq);
         }
         obstacle
+    }
+
+    /// Returns why the policy's symptom asks for no further change, or `None` if it does or there is no symptom.
+    fn reason_for_no_change(&self, action: &PolicyAction) -> Option<HoldReason> {
+        if self.demand(action, self.symptom()?) != Demand::Met {
+            None
+        } else if self.evaluation.is_answered(&self.policy.name) {
+            Some(HoldReason::Answered)
+        } else {
+            Some(HoldReason::Noop)
+        }
     }
 }

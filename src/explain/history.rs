@@ -182,17 +182,22 @@ pub struct HistoryFilter {
 }
 
 impl HistoryFilter {
+    /// Returns whether the entry passes every filter that is set.
     #[must_use]
     pub fn matches(&self, entry: &HistoryEntry) -> bool {
         let has_target = |wanted: &String| {
             entry.targets.iter().any(|target| target == wanted || target == HistoryEntry::ALL_TARGETS)
         };
-        self.since.is_none_or(|since| since <= entry.time_ms)
-            && self.until.is_none_or(|until| entry.time_ms <= until)
-            && self.before.is_none_or(|before| (entry.height, entry.ordinal) < before)
-            && self.target.as_ref().is_none_or(has_target)
-            && self.policy.as_ref().is_none_or(|wanted| entry.policy_names().any(|name| name == wanted))
-            && (!self.only_plans || entry.plan.is_some())
-            && self.plan.is_none_or(|plan| entry.plan == Some(plan))
+        let is_in_period = self.since.is_none_or(|since| since <= entry.time_ms)
+            && self.until.is_none_or(|until| entry.time_ms <= until);
+        let is_before_cursor = self.before.is_none_or(|before| (entry.height, entry.ordinal) < before);
+        let matches_target = self.target.as_ref().is_none_or(has_target);
+        let matches_policy =
+            self.policy.as_ref().is_none_or(|wanted| entry.policy_names().any(|name| name == wanted));
+        let matches_plan = match self.plan {
+            Some(plan) => entry.plan == Some(plan),
+            None => !self.only_plans || entry.plan.is_some(),
+        };
+        is_in_period && is_before_cursor && matches_target && matches_policy && matches_plan
     }
 }

@@ -232,18 +232,15 @@ impl DecisionRecorder {
             if let FoldChange::WindowClosed(window) = change {
                 self.record_outage(window, &mut history);
                 let precedes_policy_change = last_policy_change.is_some_and(|last| position < last);
-                let can_be_evaluated = !precedes_policy_change || is_one_member_batch;
-                if can_be_evaluated
+                let are_policies_known = !precedes_policy_change || is_one_member_batch;
+                if are_policies_known
                     && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
                 {
-                    let evaluation = match &genesis_before_batch {
-                        Some(before) if precedes_policy_change => {
-                            self.evaluate_before_batch(window, result, cycle, before)
-                        }
-                        Some(_) | None => {
-                            thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
-                            Evaluation::new(window, result, cycle, &self.genesis, self.evaluation.take())
-                        }
+                    let evaluation = if precedes_policy_change && let Some(before) = &genesis_before_batch {
+                        self.evaluate_before_batch(window, result, cycle, before)
+                    } else {
+                        thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
+                        Evaluation::new(window, result, cycle, &self.genesis, self.evaluation.take())
                     };
                     self.record_cycle(cycle, evaluation, result, &mut history);
                     has_evaluated_window = true;
@@ -429,15 +426,7 @@ impl DecisionRecorder {
                     self.record_end_of_symptom(cycle, &evaluation, index, history);
                 }
             }
-            if let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) {
-                let known = state.genesis().target_index(target).and_then(|index| state.target(index));
-                let advice = known.and_then(|known| known.advice.get(&policy.name)?.standing.as_ref());
-                // The decision repeats in every cycle, so only the cycle that made the shadow plan adds an
-                // entry.
-                if advice.is_some_and(|advice| advice.seq == result.cycle) {
-                    history.add_shadow_plan(policy, target, *from, *to, finding);
-                }
-            }
+            record_new_shadow_plan(cycle, &evaluation, index, result, history);
         }
         if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
             self.repeat_all_reasons();
@@ -535,20 +524,39 @@ impl DecisionRecorder {
         if !is_quiet || evaluation.window.finality != Finality::Confirmed {
             return None;
         }
-        // In any other case, the reason depends on more than `IdleInputs` holds.
-        let has_one_input = readings.next().is_none();
-        let is_exact = reading.value().is_none_or(|value| value.low == value.high);
+        // The reason depends on more than the key if there are several inputs, the value is a range, the detector
+        // is learning or counting its `for` time, or the target has a plan in flight or an unexplained pause.
+        let has_one_exact_input =
+            readings.next().is_none() && reading.value().is_none_or(|value| value.low == value.high);
+        let is_detector_idle =
+            evaluation.unready_reason(index).is_none() && cycle.pending_symptom(index).is_none();
         let target = policy.action.as_ref().and_then(|action| self.genesis.target_index(&action.target));
-        let is_settled = |target| {
+        let is_target_settled = target.is_none_or(|target| {
             state.plan_without_receipt(target).is_none() && !state.has_pause_of_unknown_origin(target)
-        };
-        let is_idle = has_one_input
-            && is_exact
-            && evaluation.unready_reason(index).is_none()
-            && cycle.pending_symptom(index).is_none()
-            && target.is_none_or(is_settled);
+        });
+        let is_idle = has_one_exact_input && is_detector_idle && is_target_settled;
         let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
         is_idle.then_some(IdleInputs::Quiet { reading: discriminant(&reading), never_seen, is_stopped })
+    }
+}
+
+/// Adds an entry if the policy at `index` has made a shadow plan in this control cycle. Its decision repeats in every
+/// cycle, so the decision alone does not show that.
+fn record_new_shadow_plan(
+    cycle: &Cycle,
+    evaluation: &Evaluation,
+    index: usize,
+    result: &CycleResult,
+    history: &mut HistoryBuilder<'_>,
+) {
+    let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) else { return };
+    let state = cycle.state();
+    let policy = &state.genesis().policies[index];
+    let target_state = state.genesis().target_index(target).and_then(|index| state.target(index));
+    let shadow_plan =
+        target_state.and_then(|target_state| target_state.advice.get(&policy.name)?.standing.as_ref());
+    if shadow_plan.is_some_and(|plan| plan.seq == result.cycle) {
+        history.add_shadow_plan(policy, target, *from, *to, evaluation.finding(index));
     }
 }
 

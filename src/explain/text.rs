@@ -27,6 +27,7 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape_except(text, &['\n', '\t'])
 }
 
+/// Escapes the characters that could forge a line or reorder text in a terminal, except those in `kept`.
 fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     // The ranges hold the line and paragraph separators, and the controls for bidirectional text.
     let is_unsafe = |character: char| {

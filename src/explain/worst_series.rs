@@ -27,13 +27,7 @@ impl WorstSeries {
     /// a page can name them. A "severity" is a value that is oriented so that higher is worse, on either side
     /// of a threshold.
     pub(crate) fn after(mut self, window: &MergedWindow, genesis: &Genesis) -> Self {
-        let firing = genesis.policies.iter().zip(&window.readings).filter_map(|(policy, reading)| {
-            let threshold = Threshold::of(policy)?;
-            let worst = threshold.severity(reading.value()?.median);
-            (threshold.is_unrecovered(worst) && genesis.governance.asks_for_page(&policy.name))
-                .then_some((policy, threshold, worst))
-        });
-        let firing: Vec<_> = firing.collect();
+        let firing = find_firing_policies(window, genesis);
         let mut next = Self::default();
         if firing.is_empty() {
             return next;
@@ -100,6 +94,24 @@ impl WorstSeries {
         };
         (!names.is_empty()).then_some((names, more))
     }
+}
+
+/// Returns each paging threshold policy whose reading in `window` has not recovered, with its threshold and the
+/// reading's severity.
+fn find_firing_policies<'a>(
+    window: &MergedWindow,
+    genesis: &'a Genesis,
+) -> Vec<(&'a Policy, Threshold, Quantity)> {
+    let mut firing = Vec::new();
+    for (policy, reading) in genesis.policies.iter().zip(&window.readings) {
+        let Some(threshold) = Threshold::of(policy) else { continue };
+        let Some(value) = reading.value() else { continue };
+        let worst = threshold.severity(value.median);
+        if threshold.is_unrecovered(worst) && genesis.governance.asks_for_page(&policy.name) {
+            firing.push((policy, threshold, worst));
+        }
+    }
+    firing
 }
 
 /// A threshold that one sample of one series can pass.

@@ -70,11 +70,6 @@ impl ChainWalk<'_> {
         let view = state.target_view(state.genesis().target_index(target)?)?;
         let unapplied_count = self.unapplied_plans().max(view.restraints.unapplied as usize);
         let has_failed_repeatedly = unapplied_count > 1;
-        let (decision, _) = self.evaluation.decision(self.index);
-        let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
-        // `quorate resume` alone does not end a suspension. The target must be stopped first.
-        let stop_command =
-            if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
         let needs_approval = action.controls.approvals.needed > 0;
         // An error with sequence number 0 comes from a periodic read, not from a plan.
         let plan_error = self.engine_error(target).filter(|error| error.seq.number() > 0);
@@ -89,22 +84,23 @@ impl ChainWalk<'_> {
                 "act on the agent's reason: ask the person who paused it, or compare the engine with `quorate why`",
             ),
             Some(error) if !error.is_dropped_plan() && unapplied_count > 0 => {
-                blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
+                let stop_command = self.stop_command_before_resume(target);
+blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(
                         "fix that error, then end the backoff with {stop_command}`quorate resume --target {target}`"
                     ),
                 )
             }
-            // One plan may have conflicted with a manual change, and a plan that needs approval may have
-            // expired without it. Neither is the agent's fault.
-            None if has_failed_repeatedly && !needs_approval => {
+            // A plan that needs approval may have expired without it, which is not the agent's fault.
+            Some(_) | None if needs_approval => return None,
+            // It takes more than one plan, because a single one may have conflicted with a manual change.
+            None if has_failed_repeatedly => {
                 let detail = format!("the last {unapplied_count} plans for {target} were not applied");
                 blocked("unapplied", "its plans are not applied".to_owned(), detail)
                     .next(format!("`quorate history --target {target}` shows what the agent reported"))
             }
-            Some(_) | None if needs_approval => return None,
             Some(_) | None => {
-                    // Too few plans have failed, but the newest one may never have got a receipt.
+                // Too few plans have failed, but the newest one may never have got a receipt.
                 let plan = self.overdue_plan()?;
                 blocked("unapplied", "its plans are not applied".to_owned(), plan.describe())
                     .next("read the log of the target's agent")
@@ -113,5 +109,13 @@ impl ChainWalk<'_> {
         let is_in_future = |time: &UnixMillis| state.now().is_none_or(|now| *time > now);
         let backoff_until = view.restraints.backoff_until.filter(is_in_future);
         Some(obstacle.until(backoff_until))
+    }
+
+    /// Returns the advice to stop the target first if it is suspended, and otherwise an empty string. `quorate
+    /// resume` alone does not end a suspension.
+    fn stop_command_before_resume(&self, target: &TargetId) -> String {
+        let (decision, _) = self.evaluation.decision(self.index);
+        let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
+        if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() }
     }
 }

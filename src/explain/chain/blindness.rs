@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_documents::{finding::Interval, policy::Condition, reading::IndicatorReading};
 use quorate_plan::referenced_policies;
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 impl<'a> ChainWalk<'a> {
     /// Returns the obstacle if another policy that this one depends on has lost its data ("is blind"), and
@@ -56,15 +56,11 @@ impl<'a> ChainWalk<'a> {
         // An interval of zero means that the series has had too few samples to learn one.
         judgement.has_rare_samples =
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
-        // An imprecise expression could not have fired before its `for` time, so the page waits as long. That
-        // does not apply if the value is only a lower bound, because samples may be missing.
         let is_lower_bound =
             lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
-        if let (Condition::Expression { hold, .. }, Loss::Imprecise | Loss::Uncounted) =
-            (&self.policy.condition, lost.loss)
-            && !is_lower_bound
-        {
-            judgement.hold = *hold;
+        // Samples may be missing from a value that is only a lower bound, so its page is not delayed.
+        if !is_lower_bound && let Some(hold) = self.expression_hold(lost.loss) {
+            judgement.hold = hold;
         }
         // Under rules that track senders, a lower bound or a missing first value is normal for a short
         // time after a start or a change of the selector.
@@ -72,6 +68,13 @@ impl<'a> ChainWalk<'a> {
         judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || lacks_first_value);
         self.link_causes_of_loss(&lost, &mut judgement);
         Some(judgement)
+    }
+
+    /// Returns the `for` time of an expression whose input is imprecise or uncounted. The expression could not have
+    /// fired any sooner, so the page about the loss waits as long.
+    fn expression_hold(&self, loss: Loss) -> Option<Millis> {
+        let Condition::Expression { hold, .. } = self.policy.condition else { return None };
+        matches!(loss, Loss::Imprecise | Loss::Uncounted).then_some(hold)
     }
 
     /// Adds the problems of the source or the target that may have caused `lost`. Those that do not exist are
@@ -112,17 +115,18 @@ impl<'a> ChainWalk<'a> {
             Loss::SourceSilent(since) if self.acts_on_silence_since(since) => {
                 Verdict::Blind { would_act: true }
             }
-            // The policy has nothing to do anyway. For example, its target is paused and exports nothing.
-            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) if !would_act() => {
-                Verdict::NoData
+            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) => {
+                if would_act() {
+                    Verdict::Blind { would_act: true }
+                } else {
+                    // The policy has nothing to do anyway. For example, its target is paused and exports nothing.
+                    Verdict::NoData
+                }
             }
             // A policy that never had a value pages only if its metric arrives, but cannot be read.
             Loss::Unusable | Loss::Unknown { has_had_data: false } => {
                 let arrives = self.local.catalog.is_some_and(|catalog| catalog.is_unreadable(lost.indicator));
                 Verdict::Blind { would_act: arrives && would_act() }
-            }
-            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) => {
-                Verdict::Blind { would_act: true }
             }
             // A paused target has no runs that could narrow its count.
             Loss::Imprecise if matches!(self.policy.condition, Condition::Failing(_)) && !would_act() => {

@@ -57,72 +57,72 @@ impl ChainWalk<'_> {
     /// policy asks for. If it cannot, the result is `BeyondLimit` if that is a fault, and `Met` if it is
     /// normal. Returns `None` if the target or the finding has no size.
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
-        let amount = i64::from(self.target_state()?.numeric_value()?);
         let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
             self.cycle.state().genesis().target(&action.target)?.kind
         else {
             return None;
         };
-        // A size above `max` is out of bounds (PLAN-5), which the planner reports. It is not "at its `max`".
-        let adds_slots = matches!(action.change, ActionKind::AddSlots(1..));
-        if amount > max.into() && adds_slots {
-            return Some(Demand::Change);
-        }
+        let amount = i64::from(self.target_state()?.numeric_value()?);
         // Calendars can narrow the target's limits.
         let bounds = self.cycle.state().size_bounds(&action.target);
-        let min = i64::from(min.max(bounds.min));
-        let max = i64::from(max.min(bounds.max));
-        // A dead band forbids smaller steps, also the last one to a limit.
-        let smallest_step_up = i64::from(action.controls.up.dead_band.max(1));
-        let smallest_step_down = i64::from(action.controls.down.dead_band.max(1));
-        let can_rise_to = |wanted: i64| wanted.min(max) - amount >= smallest_step_up;
-        let can_fall_to = |wanted: i64| amount - wanted.max(min) >= smallest_step_down;
-        // `otherwise` is the demand if the target cannot move any further.
-        let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
+        let range = SizeRange {
+            current: amount,
+            min: min.max(bounds.min).into(),
+            max: max.min(bounds.max).into(),
+            smallest_step_up: action.controls.up.dead_band.max(1).into(),
+            smallest_step_down: action.controls.down.dead_band.max(1).into(),
+        };
+        let demand = |can_move: bool, is_limit_a_fault: bool| match (can_move, is_limit_a_fault) {
+            (true, _) => Demand::Change,
+            (false, true) => Demand::BeyondLimit,
+            (false, false) => Demand::Met,
+        };
         Some(match action.change {
-            ActionKind::AddSlots(_) if adds_slots => {
+            // A size above `max` is out of bounds (PLAN-5), which the planner reports. It is not "at its `max`".
+            ActionKind::AddSlots(1..) if amount > max.into() => Demand::Change,
+            ActionKind::AddSlots(1..) => {
                 // Load at `max` is a fault, unless the policy only restores capacity or acts for a watcher.
                 // The watcher itself pages if the backlog delays a pipeline.
                 let is_max_normal = self.restores_capacity(action) || is_remedy(self.policy);
-                change_if(can_rise_to(max), if is_max_normal { Demand::Met } else { Demand::BeyondLimit })
+                demand(range.can_rise_to(range.max), !is_max_normal)
             }
             // A negative number removes slots.
-            ActionKind::AddSlots(_) => {
-                let is_min_normal = !self.should_end_symptom(action);
-                change_if(can_fall_to(min), if is_min_normal { Demand::Met } else { Demand::BeyondLimit })
-            }
+            ActionKind::AddSlots(_) => demand(range.can_fall_to(range.min), self.should_end_symptom(action)),
             ActionKind::SetSlots(wanted) => {
-                let is_possible = match self.policy.calendar_bound() {
-                    Some(CalendarBound::Min(_)) => can_rise_to(wanted.into()),
-                    Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
-                    None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
+                let can_move = match self.policy.calendar_bound() {
+                    Some(CalendarBound::Min(_)) => range.can_rise_to(wanted.into()),
+                    Some(CalendarBound::Max(_)) => range.can_fall_to(wanted.into()),
+                    None => range.can_rise_to(wanted.into()) || range.can_fall_to(wanted.into()),
                 };
-                let is_symptom_a_fault = self.is_symptom_a_fault_at(action, wanted, initial);
-                change_if(is_possible, if is_symptom_a_fault { Demand::BeyondLimit } else { Demand::Met })
+                demand(can_move, self.is_symptom_a_fault_at(action, wanted, initial))
             }
-            ActionKind::Scale => {
-                let recommended_size = finding.observed?;
-                let to_integer = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
-                // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
-                let has_bottleneck = finding.against.is_some_and(|needed| needed > Quantity::ZERO);
-                let is_capped_by_max =
-                    || self.cycle.required_size_above_max(self.index).is_some() && !can_rise_to(max);
-                if can_rise_to(to_integer(recommended_size.low)) {
-                    Demand::Change
-                } else if has_bottleneck || is_capped_by_max() {
-                    Demand::BeyondLimit
-                } else if can_fall_to(to_integer(recommended_size.high)) {
-                    Demand::Optional
-                } else {
-                    Demand::Met
-                }
-            }
+            ActionKind::Scale => return self.demand_of_model(finding, &range),
             ActionKind::Pause
             | ActionKind::Resume
             | ActionKind::ResumeManualPause
             | ActionKind::Retry
             | ActionKind::Choose(_)
             | ActionKind::Notify => return None,
+        })
+    }
+
+    /// Compares the size that an autoscaler's model recommends with the pool's size. Returns `None` if the finding
+    /// has no recommendation.
+    fn demand_of_model(&self, finding: &Finding, range: &SizeRange) -> Option<Demand> {
+        let recommended_size = finding.observed?;
+        let to_integer = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+        // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
+        let has_bottleneck = finding.against.is_some_and(|needed| needed > Quantity::ZERO);
+        let is_capped_by_max =
+            || self.cycle.required_size_above_max(self.index).is_some() && !range.can_rise_to(range.max);
+        Some(if range.can_rise_to(to_integer(recommended_size.low)) {
+            Demand::Change
+        } else if has_bottleneck || is_capped_by_max() {
+            Demand::BeyondLimit
+        } else if range.can_fall_to(to_integer(recommended_size.high)) {
+            Demand::Optional
+        } else {
+            Demand::Met
         })
     }
 
@@ -161,5 +161,27 @@ impl ChainWalk<'_> {
     pub(super) fn target_state(&self) -> Option<DesiredState> {
         let target = self.cycle.state().target(self.target_index()?)?;
         Some(target.state)
+    }
+}
+
+/// A target's size, and the limits on changing it.
+struct SizeRange {
+    current: i64,
+    min: i64,
+    max: i64,
+    /// The dead band forbids smaller steps, also the last one to a limit.
+    smallest_step_up: i64,
+    smallest_step_down: i64,
+}
+
+impl SizeRange {
+    /// Returns whether the target can grow by a step towards `wanted`.
+    fn can_rise_to(&self, wanted: i64) -> bool {
+        wanted.min(self.max) - self.current >= self.smallest_step_up
+    }
+
+    /// Returns whether the target can shrink by a step towards `wanted`.
+    fn can_fall_to(&self, wanted: i64) -> bool {
+        self.current - wanted.max(self.min) >= self.smallest_step_down
     }
 }

@@ -5,12 +5,12 @@
 
 use super::{ChainWalk, demand::Demand};
 use quorate_documents::{
-    finding::Symptom,
+    finding::{Finding, Symptom},
     policy::{Condition, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_knowledge::windows::merge::selector_matches;
-use quorate_types::Millis;
+use quorate_types::{Millis, UnixMillis};
 
 /// What one window shows of a policy's symptom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,29 +42,16 @@ impl ChainWalk<'_> {
     /// or lacks the data to decide.
     pub(super) fn evidence(&self) -> Evidence {
         let now = self.evaluation.window.closed_at;
-        // A `Blind` finding only triggers the fallback for missing data. It does not show the symptom.
-        if let Some(finding) = self.symptom().filter(|finding| finding.symptom != Symptom::Blind) {
-            // An autoscaler has a finding in every window, even if its pool has the right size.
-            let is_satisfied = finding.symptom == Symptom::Capacity
-                && self.goal_fault().is_none()
-                && self.policy.action.as_ref().is_none_or(|action| {
-                    matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
-                });
-            if !is_satisfied {
-                return Evidence::Found { age: now.since(finding.since) };
-            }
+        if let Some(finding) = self.symptom()
+            && self.shows_fault(finding)
+        {
+            return Evidence::Found { age: now.since(finding.since) };
         }
         if self.lacks_input() {
             return Evidence::Unknown;
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
-            let indicator = &self.policy.indicator;
-            // A histogram is sparse: it has a value only while it has events. Quantiles always come from
-            // one, and so does the mean of a metric that is known not to be a gauge ("level").
-            let is_histogram_mean =
-                || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
-            let is_sparse = indicator.statistic.quantile().is_some() || is_histogram_mean();
-            return Evidence::Pending { hold, is_sparse };
+            return Evidence::Pending { hold, is_sparse: self.reads_histogram() };
         }
         // An unproven finding, or a symptom that the detector has not ended, rules out a recovery.
         let is_doubtful =
@@ -73,6 +60,28 @@ impl ChainWalk<'_> {
             return Evidence::Unknown;
         }
         self.threshold_evidence().unwrap_or(Evidence::Clear)
+    }
+
+    /// Returns whether a proven finding shows that something is wrong.
+    fn shows_fault(&self, finding: &Finding) -> bool {
+        if finding.symptom == Symptom::Blind {
+            return false; // This finding only triggers the fallback for missing data.
+        }
+        if finding.symptom != Symptom::Capacity {
+            return true;
+        }
+        // An autoscaler has a finding in every window, even if its pool has the right size.
+        let needs_more =
+            |action| matches!(self.demand(action, finding), Demand::Change | Demand::BeyondLimit);
+        self.goal_fault().is_some() || self.policy.action.as_ref().is_some_and(needs_more)
+    }
+
+    /// Returns whether the main input comes from a histogram, which has a value only while it has events. Quantiles
+    /// always do, and so does the mean of a metric that is known not to be a gauge ("level").
+    fn reads_histogram(&self) -> bool {
+        let indicator = &self.policy.indicator;
+        indicator.statistic.quantile().is_some()
+            || (indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false))
     }
 
     /// Returns what the reading of a threshold without a symptom shows: an idle histogram, missing data, or a
@@ -85,19 +94,7 @@ impl ChainWalk<'_> {
             return None;
         }
         if let IndicatorReading::NoSamples { since: Some(since), .. } = self.reading() {
-            let indicator = &self.policy.indicator;
-            // A counter without samples had no events, unless an export is missing.
-            if indicator.statistic == Statistic::Increase {
-                return self.counter_gap().map(|_| Evidence::Unknown);
-            }
-            // Under rules that track senders, the catalog of received metrics shows whether an export of the
-            // histogram is missing. Otherwise the histogram is merely idle.
-            let is_missed = self.tracks_senders()
-                && self.local.catalog.is_some_and(|catalog| catalog.is_missed(indicator));
-            if is_missed {
-                return Some(Evidence::Unknown);
-            }
-            return Some(Evidence::Idle { age: self.evaluation.window.closed_at.since(since) });
+            return self.evidence_without_samples(since);
         }
         let value = self.reading().value()?;
         // Both tests are needed, because `enter` and `leave` may be equal.
@@ -110,6 +107,25 @@ impl ChainWalk<'_> {
             (true, false) | (false, true) => Some(Evidence::Between { is_certain: false }),
             (false, false) => None,
         }
+    }
+
+    /// Returns what it shows that a threshold's input has had no samples after `since`. Returns `None` for a counter
+    /// that had no events, which is a recovery.
+    fn evidence_without_samples(&self, since: UnixMillis) -> Option<Evidence> {
+        let indicator = &self.policy.indicator;
+        if indicator.statistic == Statistic::Increase {
+            let is_export_missing = self.counter_gap().is_some();
+            return is_export_missing.then_some(Evidence::Unknown);
+        }
+        // Under rules that track senders, the catalog of received metrics shows whether an export of the
+        // histogram is missing. Otherwise the histogram is merely idle.
+        let is_export_missing =
+            self.tracks_senders() && self.local.catalog.is_some_and(|catalog| catalog.is_missed(indicator));
+        Some(if is_export_missing {
+            Evidence::Unknown
+        } else {
+            Evidence::Idle { age: self.evaluation.window.closed_at.since(since) }
+        })
     }
 
     /// Returns whether the condition cannot be decided, because of its own inputs or those of a policy that it refers to.

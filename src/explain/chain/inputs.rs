@@ -265,21 +265,8 @@ impl ChainWalk<'_> {
         if pending.is_none() && reading.value().is_some_and(|value| straddles_threshold(self.policy, value)) {
             return self.undecided();
         }
-        // `comparison` describes a pending symptom. Only a threshold has numbers to show.
-        let comparison = match (condition, reading.value()) {
-            (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
-                if value.low >= *enter =>
-            {
-                format!("{value} >= {enter}")
-            }
-            (Condition::Threshold { side: ThresholdSide::Below, enter, .. }, Some(value))
-                if value.high <= *enter =>
-            {
-                format!("{value} <= {enter}")
-            }
-            _ => "true".to_owned(),
-        };
         if let Some((started, hold)) = pending {
+            let comparison = self.describe_met_condition();
             let held_ms = self.window_end().since(started).min(hold).as_millis();
             let held = Millis::from_secs(held_ms / 1000); // Rounded down to whole seconds.
             let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
@@ -295,6 +282,23 @@ impl ChainWalk<'_> {
         let detail =
             format!("reads {}; fires when: {}", self.describe_inputs(), describe_condition(self.policy));
         Obstacle::new(Link::Condition, StepState::Quiet, "no_symptom", "its condition is not met", detail)
+    }
+
+    /// Describes a condition that is met, such as `80 >= 20`. Only a threshold has numbers to show.
+    fn describe_met_condition(&self) -> String {
+        match (&self.policy.condition, self.reading().value()) {
+            (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
+                if value.low >= *enter =>
+            {
+                format!("{value} >= {enter}")
+            }
+            (Condition::Threshold { side: ThresholdSide::Below, enter, .. }, Some(value))
+                if value.high <= *enter =>
+            {
+                format!("{value} <= {enter}")
+            }
+            _ => "true".to_owned(),
+        }
     }
 }
 

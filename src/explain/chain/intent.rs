@@ -107,20 +107,25 @@ impl ChainWalk<'_> {
 
     /// Returns whether the policy shrinks its target because it is idle, and not because of a fault.
     pub(super) fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
-        let amount = self.target_state().and_then(DesiredState::numeric_value);
-        let is_below_current = |wanted| amount.is_some_and(|amount| wanted < amount);
-        let lowers = matches!(action.change, ActionKind::AddSlots(change) if change < 0)
-            || matches!(action.change, ActionKind::SetSlots(wanted) if is_below_current(wanted));
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
         let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
         // A reduction that is not expected to end its symptom does not respond to a fault.
-        if lowers && (self.acts_when_calm(action) || is_unjudged_expression) {
+        if self.lowers_current_size(action) && (self.acts_when_calm(action) || is_unjudged_expression) {
             return true;
         }
         // A low value can also be a fault, such as a low rate of successes. It means idleness only if another
         // policy grows the same target under load.
         is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
+    }
+
+    /// Returns whether the action would make the target smaller than it is now.
+    fn lowers_current_size(&self, action: &PolicyAction) -> bool {
+        if let ActionKind::SetSlots(wanted) = action.change {
+            let current = self.target_state().and_then(DesiredState::numeric_value);
+            return current.is_some_and(|current| wanted < current);
+        }
+        matches!(action.change, ActionKind::AddSlots(..0))
     }
 
     /// Returns whether another policy raises the target in order to end a symptom.

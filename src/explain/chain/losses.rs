@@ -89,15 +89,24 @@ impl<'a> ChainWalk<'a> {
         };
         // A burst stays in the reading for the period `over`. The condition must last for `hold`.
         let burst_outlasts = |hold| hold == Millis::ZERO || self.policy.over.is_some_and(|over| over > hold);
-        let may_fire = match self.policy.condition {
-            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => burst_outlasts(hold),
-            Condition::Expression { hold, .. } => {
-                return burst_outlasts(hold)
-                    && self.inputs().any(|(indicator, _)| counts_series(indicator))
-                    && self.has_undecidable_values()
-                    && self.holds_with_all_possible_events();
+        let count_straddles_threshold = || {
+            let indicator = &self.policy.indicator;
+            counts_series(indicator)
+                && self.reading().value().is_some_and(|value| {
+                    straddles_threshold(self.policy, self.bound_by_first_values(indicator, value))
+                })
+        };
+        match self.policy.condition {
+            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => {
+                burst_outlasts(hold) && count_straddles_threshold()
             }
-            Condition::Failing(_) => true,
+            Condition::Failing(_) => count_straddles_threshold(),
+            Condition::Expression { hold, .. } => {
+                let counts_burst =
+                    burst_outlasts(hold) && self.inputs().any(|(indicator, _)| counts_series(indicator));
+                // The expression has no result, but would be true if the whole first value were new events.
+                counts_burst && self.has_undecidable_values() && self.holds_with_all_possible_events()
+            }
             // These conditions do not test for a high count of events.
             Condition::Threshold { side: ThresholdSide::Below, .. }
             | Condition::Absence { .. }
@@ -107,12 +116,7 @@ impl<'a> ChainWalk<'a> {
             | Condition::Goal(_)
             | Condition::Brake { .. }
             | Condition::Detection { .. } => false,
-        };
-        may_fire
-            && counts_series(&self.policy.indicator)
-            && self.reading().value().is_some_and(|value| {
-                straddles_threshold(self.policy, self.bound_by_first_values(&self.policy.indicator, value))
-            })
+        }
     }
 
     /// Gives `reading` an upper bound if it has none. A new counter's first value may or may not consist of
@@ -207,11 +211,7 @@ impl<'a> ChainWalk<'a> {
                     return Some(Loss::SourceSilent(since));
                 }
                 // Imprecision concerns the whole condition, so it is reported once, for the main input.
-                let is_imprecise = position == 0
-                    && !self.is_decided()
-                    && (undecided_reason(self.policy, reading).is_some() || self.has_undecidable_values())
-                    && self.cycle.pending_symptom(self.index).is_none();
-                is_imprecise.then_some(Loss::Imprecise)
+                (position == 0 && self.is_too_imprecise(reading)).then_some(Loss::Imprecise)
             }
             IndicatorReading::Unknown => {
                 let has_had_data =
@@ -233,6 +233,15 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
+    /// Returns whether the condition has no result because its values are too imprecise. `reading` is that of the
+    /// main input.
+    fn is_too_imprecise(&self, reading: IndicatorReading) -> bool {
+        if self.is_decided() || self.cycle.pending_symptom(self.index).is_some() {
+            return false;
+        }
+        undecided_reason(self.policy, reading).is_some() || self.has_undecidable_values()
+    }
+
     /// Returns how an input without samples is lost, or `None` if it merely has no events to report.
     ///
     /// `position` is its index among the policy's inputs, and `reading_index` among the window's readings.
@@ -245,39 +254,71 @@ impl<'a> ChainWalk<'a> {
         last_sampled: Option<UnixMillis>,
     ) -> Option<Loss> {
         // A missing counter is harmless if the target is already in the state that the policy asks for.
+        let is_counter = indicator.statistic == Statistic::Increase;
         let is_harmless = || {
-            indicator.statistic == Statistic::Increase
-                && self.policy.action.as_ref().is_some_and(|action| self.is_in_requested_state(action))
+            is_counter && self.policy.action.as_ref().is_some_and(|action| self.is_in_requested_state(action))
         };
         let silence_means_no_events = !self.watches_silence() && self.counts_events(indicator, reading_index);
         let needs_samples = !silence_means_no_events && !is_harmless();
-        let may_lack_events = || !needs_samples && self.has_source(indicator);
+        if let Some(since) = last_sampled
+            && (needs_samples || self.other_counters_rise(position))
+        {
+            return Some(Loss::Stopped(since));
+        }
 
-        match (last_sampled, self.source_state(indicator)) {
-            (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
-                Some(Loss::Stopped(since))
-            }
+        let source = self.source_state(indicator);
+        let may_be_uncounted = source == SourceState::Present && is_counter && !is_harmless();
+        if may_be_uncounted && self.holds_without_events() {
             // Missing samples probably mean no events here, but the policy cannot act on that assumption.
-            (_, SourceState::Present)
-                if indicator.statistic == Statistic::Increase
-                    && !is_harmless()
-                    && self.holds_without_events() =>
-            {
-                Some(Loss::Uncounted)
-            }
-            (None, _) if self.is_unusable(indicator, may_lack_events()) => Some(Loss::Unusable),
-            (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
-            // From here on, the series may lack events, so only the state of its source can show a loss.
-            (None, SourceState::Absent) => Some(Loss::NeverRead),
-            (_, SourceState::SilentSince(since)) => Some(Loss::SourceSilent(since)),
-            (Some(since), SourceState::Absent) => Some(Loss::StoppedBeforeStart(since)),
+            return Some(Loss::Uncounted);
+        }
+        match last_sampled {
+            Some(since) => self.loss_of_quiet_series(indicator, source, since),
+            None => self.loss_of_unseen_series(indicator, source, needs_samples),
+        }
+    }
+
+    /// Returns how a series that may lack events, and has had no sample after `since`, is lost. Only the state of
+    /// its `source` can show that.
+    fn loss_of_quiet_series(
+        &self,
+        indicator: &Indicator,
+        source: SourceState,
+        since: UnixMillis,
+    ) -> Option<Loss> {
+        match source {
+            SourceState::SilentSince(silent_since) => Some(Loss::SourceSilent(silent_since)),
+            SourceState::Absent => Some(Loss::StoppedBeforeStart(since)),
             // The metric has not arrived since the replica started, so it may be a gauge that has stopped.
-            (Some(since), SourceState::Present)
+            SourceState::Present
                 if indicator.statistic == Statistic::Mean && self.is_level(indicator).is_none() =>
             {
                 Some(Loss::StoppedBeforeStart(since))
             }
-            (_, SourceState::Unknown | SourceState::Present) => None,
+            SourceState::Unknown | SourceState::Present => None,
+        }
+    }
+
+    /// Returns how a series that has never had a sample is lost. `needs_samples` is false if the policy can do
+    /// without them, for example because they only report events.
+    fn loss_of_unseen_series(
+        &self,
+        indicator: &Indicator,
+        source: SourceState,
+        needs_samples: bool,
+    ) -> Option<Loss> {
+        let may_lack_events = !needs_samples && self.has_source(indicator);
+        if self.is_unusable(indicator, may_lack_events) {
+            return Some(Loss::Unusable);
+        }
+        if needs_samples || self.sizes_a_pool() {
+            return Some(Loss::NeverRead);
+        }
+        // The series may lack events, so only the state of its source can show a loss.
+        match source {
+            SourceState::Absent => Some(Loss::NeverRead),
+            SourceState::SilentSince(since) => Some(Loss::SourceSilent(since)),
+            SourceState::Unknown | SourceState::Present => None,
         }
     }
 

@@ -98,17 +98,20 @@ impl ChainWalk<'_> {
         // first job has finished.
         let has_symptom = self.symptom().is_some();
         let judgement = if blindness.is_none() || has_symptom { self.judge_finding() } else { None };
-        let awaits_witness = |judgement: &Judgement| {
-            judgement.stops_at(Link::Witness)
-                && self.dependencies().any(|index| self.of_policy(index).lost_input().is_some())
-        };
+
         match (judgement, blindness) {
             // A witness without data will never confirm the symptom.
-            (Some(held), Some(blind)) if awaits_witness(&held) => {
+            (Some(held), Some(blind)) if self.awaits_blind_witness(&held) => {
                 Some(Judgement { since: held.since, ..Judgement::new(Verdict::Unanswered, blind.obstacle) })
             }
             (judgement, blindness) => judgement.or(blindness),
         }
+    }
+
+    /// Returns whether the judgement waits for a witness, while a policy that this one depends on has lost its data.
+    fn awaits_blind_witness(&self, judgement: &Judgement) -> bool {
+        judgement.stops_at(Link::Witness)
+            && self.dependencies().any(|index| self.of_policy(index).lost_input().is_some())
     }
 
     /// Judges what the loop does about the policy's symptom, and links the related problems. Returns `None`
@@ -235,14 +238,7 @@ impl ChainWalk<'_> {
     fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
         let (decision, _) = self.evaluation.decision(self.index);
         let judged = |verdict, obstacle| Judgement::new(verdict, Some(obstacle));
-        let planner_hold = match decision {
-            PolicyDecision::Held { why } => Some(why),
-            PolicyDecision::Quiet { .. }
-            | PolicyDecision::Found
-            | PolicyDecision::Fired { .. }
-            | PolicyDecision::TookBack { .. }
-            | PolicyDecision::Advised { .. } => None,
-        };
+        let planner_hold = if let PolicyDecision::Held { why } = decision { Some(why) } else { None };
         // A stop, a freeze, shadow mode or a pending approval.
         if let Some(obstacle) = self.deliberate_hold(action).or_else(|| self.pending_approval()) {
             return judged(Verdict::Held, obstacle);
@@ -268,14 +264,17 @@ impl ChainWalk<'_> {
             return judged(verdict, holds::obstacle(why, self.policy, action));
         }
 
-        // Nothing holds the policy back, so it has derived a plan.
+        self.judge_derived_plan()
+    }
+
+    /// Judges a policy that nothing holds back, and that has therefore derived a plan.
+    fn judge_derived_plan(&self) -> Judgement {
         let is_logged = self.newest_plan().is_some_and(|plan| self.is_of_recent_cycle(plan.document.seq));
         if is_logged {
-            Judgement::new(Verdict::InProgress, None)
-        } else {
-            let obstacle = super::plan::awaits_certificate("it is derived in every cycle, but never logged");
-            judged(Verdict::Uncertified, obstacle)
+            return Judgement::new(Verdict::InProgress, None);
         }
+        let obstacle = super::plan::awaits_certificate("it is derived in every cycle, but never logged");
+        Judgement::new(Verdict::Uncertified, Some(obstacle))
     }
 
     /// Classifies a veto of the policy's plan: `InProgress` if it ends by itself, `Held` if it needs no page

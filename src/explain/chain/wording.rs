@@ -21,19 +21,12 @@ impl ChainWalk<'_> {
     /// loop does about it, and the next step.
     pub(super) fn word_symptom(&self, judgement: Option<&Judgement>) -> Message {
         let thing = self.thing();
-        let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
         let engine = self.engine();
-        // Only advice that repairs something goes into a page. Advice on tuning the policy is not urgent.
-        let is_stuck = judgement.is_some_and(|judgement| judgement.verdict == Verdict::Unanswered);
-        let needs_repair = |obstacle: &&Obstacle| {
-            matches!(obstacle.step.link, Link::Agent | Link::Target) || obstacle.reason.starts_with("veto_")
-        };
-        let repair = obstacle.filter(needs_repair).and_then(|obstacle| obstacle.next.as_deref());
         let next = if self.has_paused_its_target() {
             format!("Fix the cause, then resume it in {engine}")
         } else if self.is_pausing(judgement) {
             format!("Fix the cause, then resume it in {engine} if it is paused")
-        } else if is_stuck && let Some(repair) = repair {
+        } else if let Some(repair) = judgement.and_then(repair_advice) {
             capitalize(repair)
         } else {
             format!("Find the cause in {engine}")
@@ -239,29 +232,7 @@ impl ChainWalk<'_> {
         if self.is_pausing(judgement) {
             return "quorate is trying to pause it.".to_owned();
         }
-        let plan = self
-            .newest_plan()
-            .map(|plan| plan.record)
-            .filter(|plan| plan.applied && plan.policy == self.policy.name);
-        let last_change = plan.map_or_else(String::new, |plan| match plan.to {
-            // A notification or a retry is an event, with no states that are worth showing.
-            DesiredState::Told { .. } | DesiredState::Untold {} | DesiredState::Retried { .. } => {
-                format!("quorate last responded at {}. ", format_time(plan.at))
-            }
-            DesiredState::Slots { .. }
-            | DesiredState::Number { .. }
-            | DesiredState::Chosen { .. }
-            | DesiredState::Paused {}
-            | DesiredState::Running {} => {
-                format!(
-                    "quorate last changed {} from {} to {}, at {}. ",
-                    self.thing(),
-                    plan.from,
-                    plan.to,
-                    format_time(plan.at)
-                )
-            }
-        });
+        let last_change = self.describe_last_change().unwrap_or_default();
         let reason =
             judgement.and_then(|judgement| Some((judgement.verdict, judgement.obstacle.as_deref()?)));
         let current = match reason {
@@ -279,12 +250,51 @@ impl ChainWalk<'_> {
         format!("{last_change}{current}").trim_end().to_owned()
     }
 
+    /// Describes the target's newest plan in a sentence, if that is this policy's and was applied.
+    fn describe_last_change(&self) -> Option<String> {
+        let plan = self.newest_plan()?.record;
+        if !plan.applied || plan.policy != self.policy.name {
+            return None;
+        }
+        Some(match plan.to {
+            // A notification or a retry is an event, with no states that are worth showing.
+            DesiredState::Told { .. } | DesiredState::Untold {} | DesiredState::Retried { .. } => {
+                format!("quorate last responded at {}. ", format_time(plan.at))
+            }
+            DesiredState::Slots { .. }
+            | DesiredState::Number { .. }
+            | DesiredState::Chosen { .. }
+            | DesiredState::Paused {}
+            | DesiredState::Running {} => {
+                format!(
+                    "quorate last changed {} from {} to {}, at {}. ",
+                    self.thing(),
+                    plan.from,
+                    plan.to,
+                    format_time(plan.at)
+                )
+            }
+        })
+    }
+
     fn engine_errors(&self) -> Vec<String> {
         let (Some(target), Some(look_up)) = (self.target(), self.local.engine_error) else {
             return Vec::new();
         };
         look_up(&target).map(|error| error.text).into_iter().collect()
     }
+}
+
+/// Returns the advice for repairing the agent, the target or the cause of a veto, if that keeps the loop from
+/// answering. Advice on tuning the policy is not urgent, so it does not go into a page.
+fn repair_advice(judgement: &Judgement) -> Option<&str> {
+    if judgement.verdict != Verdict::Unanswered {
+        return None;
+    }
+    let obstacle = judgement.obstacle.as_deref()?;
+    let needs_repair =
+        matches!(obstacle.step.link, Link::Agent | Link::Target) || obstacle.reason.starts_with("veto_");
+    if needs_repair { obstacle.next.as_deref() } else { None }
 }
 
 /// Replaces the most common reasons, which `quorate why` states in the terms of the policy file.

@@ -15,6 +15,7 @@ use quorate_documents::{
     plan::{DesiredState, Plan, PlanReason},
     policy::Policy,
     receipt::{Receipt, ReceiptOutcome, Refusal},
+    root::OperatorScope,
 };
 use quorate_knowledge::{
     fold::{ReplicatedState, Withdrawal, requested_change_digest},
@@ -224,11 +225,6 @@ impl HistoryBuilder<'_> {
         let genesis = self.state.genesis();
         let Plan { target, seq, .. } = plan;
         let name = self.policy_of_plan(target, digest).unwrap_or_else(|| "a policy".to_owned());
-        let controls =
-            genesis.target_index(target).and_then(|index| self.state.operator_state().target(index));
-        let needs_approval = controls
-            .and_then(|controls| controls.plan_approvals())
-            .is_some_and(|approvals| approvals.plan_digest() == digest);
         let cause = || {
             let index = genesis.policy_index(&name)?;
             // Only the cycle that derived the plan has the finding that caused it.
@@ -236,28 +232,38 @@ impl HistoryBuilder<'_> {
             Some(describe_cause(&genesis.policies[index], finding))
         };
         let proposal = self.state.proposals().find(target, plan.policy);
-        let (why, outcome, suffix) = if plan.reason == PlanReason::Rollback {
+        let is_rollback = plan.reason == PlanReason::Rollback;
+        let why = match proposal {
             // A proposal is rolled back because it made things worse, or else because its time is over.
-            let has_hold_ended = proposal
-                .is_some_and(|proposal| proposal.effect.as_deref() != Some(PlanEffect::Worse.as_str()));
-            let why = if has_hold_ended {
-                "the proposal's hold has ended"
-            } else {
-                "the previous plan did not help"
-            };
-            (Some(why.to_owned()), Some("rollback"), " (a rollback)")
-        } else if let Some(proposal) = proposal {
-            (Some(quote_reason(&proposal.change.reason)), None, "")
-        } else if needs_approval {
-            (cause(), Some("awaiting_approval"), " (needs approval)")
+            Some(proposal)
+                if is_rollback && proposal.effect.as_deref() != Some(PlanEffect::Worse.as_str()) =>
+            {
+                Some("the proposal's hold has ended".to_owned())
+            }
+            Some(_) | None if is_rollback => Some("the previous plan did not help".to_owned()),
+            Some(proposal) => Some(quote_reason(&proposal.change.reason)),
+            None => cause(),
+        };
+        let (outcome, suffix) = if is_rollback {
+            (Some("rollback"), " (a rollback)")
+        } else if proposal.is_none() && self.needs_approval(target, digest) {
+            (Some("awaiting_approval"), " (needs approval)")
         } else {
-            (cause(), None, "")
+            (None, "")
         };
         let change = describe_change(plan.preconditions.state, plan.desired, Some(&plan.limits));
         let what = format!("plan {seq} for {target}: {change}{suffix}");
         let entry = self.add_for_plan(HistoryKind::Plan, &name, &what, target, *seq, digest);
         entry.why = why;
         entry.outcome = outcome.map(str::to_owned);
+    }
+
+    /// Returns whether the state collects approvals for the target's plan with this digest.
+    fn needs_approval(&self, target: &TargetId, digest: Digest) -> bool {
+        let Some(index) = self.state.genesis().target_index(target) else { return false };
+        let approvals =
+            self.state.operator_state().target(index).and_then(|controls| controls.plan_approvals());
+        approvals.is_some_and(|approvals| approvals.plan_digest() == digest)
     }
 
     fn add_receipt(&mut self, receipt: &Receipt) {
@@ -305,37 +311,26 @@ impl HistoryBuilder<'_> {
         let action = &request.request().request;
         let who = format!("{} ({})", operator.name, operator.owner);
         let scope = self.state.operators().scope_of(operator.key.id());
-        let selected = |selection: &TargetSelection| match selection {
-            // For an operator with a scope, "all" means only the targets in that scope.
-            TargetSelection::All(_) if scope.targets.is_some() => {
-                let targets =
-                    self.state.genesis().present_targets().filter(|(_, target)| scope.covers(&target.id));
-                targets.map(|(_, target)| target.id.to_string()).collect()
-            }
-            TargetSelection::All(_) => vec![HistoryEntry::ALL_TARGETS.to_owned()],
-            TargetSelection::These(names) => names.iter().map(ToString::to_string).collect(),
-        };
         let (kind, targets) = match action {
-            OperatorAction::Approve { target, plan } | OperatorAction::Reject { target, plan } => {
-                let verb =
-                    if matches!(action, OperatorAction::Approve { .. }) { "approved" } else { "rejected" };
-                let seq = self.state.newest_seq(target).unwrap_or(CycleNumber::ZERO);
-                let what = format!("{verb} plan {seq} for {target}");
-                self.add_for_plan(HistoryKind::Approval, &who, &what, target, seq, *plan).outcome =
-                    Some(verb.to_owned());
-                return;
+            OperatorAction::Approve { target, plan } => {
+                return self.add_approval(&who, "approved", target, *plan);
+            }
+            OperatorAction::Reject { target, plan } => {
+                return self.add_approval(&who, "rejected", target, *plan);
             }
             OperatorAction::ChangePolicies { .. } => {
                 self.add_policy_signature(&who, request);
                 return;
             }
             OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
-                (HistoryKind::Stop, selected(targets))
+                (HistoryKind::Stop, self.selected_targets(targets, scope))
             }
             OperatorAction::Proposal { action } => {
                 (HistoryKind::Proposal, Vec::from_iter(action.target().map(ToString::to_string)))
             }
-            OperatorAction::Resume { targets, .. } => (HistoryKind::Resume, selected(targets)),
+            OperatorAction::Resume { targets, .. } => {
+                (HistoryKind::Resume, self.selected_targets(targets, scope))
+            }
             OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {
                 (HistoryKind::Request, vec![target.to_string()])
             }
@@ -360,6 +355,28 @@ impl HistoryBuilder<'_> {
         entry.targets = targets;
         if !why.is_empty() {
             entry.why = Some(why);
+        }
+    }
+
+    /// Adds the entry for an operator's approval or rejection (`verb`) of a plan.
+    fn add_approval(&mut self, who: &str, verb: &str, target: &TargetId, plan: Digest) {
+        let seq = self.state.newest_seq(target).unwrap_or(CycleNumber::ZERO);
+        let what = format!("{verb} plan {seq} for {target}");
+        self.add_for_plan(HistoryKind::Approval, who, &what, target, seq, plan).outcome =
+            Some(verb.to_owned());
+    }
+
+    /// Returns the names of the targets that an operator with this `scope` has selected.
+    fn selected_targets(&self, selection: &TargetSelection, scope: &OperatorScope) -> Vec<String> {
+        match selection {
+            // For an operator with a scope, "all" means only the targets in that scope.
+            TargetSelection::All(_) if scope.targets.is_some() => {
+                let targets =
+                    self.state.genesis().present_targets().filter(|(_, target)| scope.covers(&target.id));
+                targets.map(|(_, target)| target.id.to_string()).collect()
+            }
+            TargetSelection::All(_) => vec![HistoryEntry::ALL_TARGETS.to_owned()],
+            TargetSelection::These(names) => names.iter().map(ToString::to_string).collect(),
         }
     }
 
@@ -506,36 +523,38 @@ impl HistoryBuilder<'_> {
             .map_or_else(String::new, |digest| format!("signed as {:.12}, ", digest.to_string()));
         let what = format!("changed the policies ({signed_as}in force as {:.12})", in_force.to_string());
         let who = Vec::from_iter(change.signed_by.keys().map(String::as_str)).join(", ");
-        let differing = |these: &[Policy], those: &[Policy]| {
-            these
-                .iter()
-                .filter(|policy| !those.contains(policy))
-                .map(|policy| policy.name.clone())
-                .collect::<BTreeSet<_>>()
-        };
-        let old_or_changed = differing(&change.before, &change.after);
-        let new_or_changed = differing(&change.after, &change.before);
         let entry = self.add(HistoryKind::PolicyChange, &who, &what);
-        entry.policies = old_or_changed.union(&new_or_changed).cloned().collect();
-        // The entry lists every target that a changed policy acted on before, or acts on now. `ran` has the
-        // earlier instances, which are named `template@target`.
-        let is_changed = |policy: &&Policy| {
-            let declared_name =
-                policy.name.split_once('@').map_or(policy.name.as_str(), |(template, _)| template);
-            entry.policies.iter().any(|name| name == declared_name)
-        };
-        let acted_on = change
-            .ran
-            .iter()
-            .chain(&after.policies)
-            .filter(is_changed)
-            .filter_map(|policy| Some(&policy.action.as_ref()?.target));
-        entry.targets =
-            BTreeSet::from_iter(acted_on.chain(&change.targets)).iter().map(ToString::to_string).collect();
+        entry.policies = changed_policy_names(change);
+        entry.targets = affected_targets(change, after, &entry.policies);
         entry.digest = signed_digest;
         entry.in_force = Some(in_force);
         entry.diff = diff;
     }
+}
+
+/// Returns the sorted names of the policies that a change adds, removes or edits.
+fn changed_policy_names(change: &PolicyChange) -> Vec<String> {
+    let old_or_edited = change.before.iter().filter(|policy| !change.after.contains(policy));
+    let new_or_edited = change.after.iter().filter(|policy| !change.before.contains(policy));
+    let names = BTreeSet::from_iter(old_or_edited.chain(new_or_edited).map(|policy| policy.name.clone()));
+    names.into_iter().collect()
+}
+
+/// Returns the sorted names of the changed targets, and of those that one of the `changed_policies` acted on before
+/// the change or acts on `after` it.
+fn affected_targets(change: &PolicyChange, after: &Genesis, changed_policies: &[String]) -> Vec<String> {
+    let mut targets = BTreeSet::from_iter(&change.targets);
+    // `ran` has the earlier policies. The instances of a template are named `template@target`.
+    for policy in change.ran.iter().chain(&after.policies) {
+        let declared_name =
+            policy.name.split_once('@').map_or(policy.name.as_str(), |(template, _)| template);
+        if let Some(action) = &policy.action
+            && changed_policies.iter().any(|name| name == declared_name)
+        {
+            targets.insert(&action.target);
+        }
+    }
+    targets.iter().map(ToString::to_string).collect()
 }
 
 /// Marks a reason as its author's own words.

@@ -41,8 +41,34 @@ impl PossibleBursts {
         review: Review<'_>,
     ) {
         let genesis = cycle.state().genesis();
-        for (series, _, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
-            for policy in recorder.policies_undecided_by(cycle, series, catalog) {
+        if let Some(catalog) = catalog {
+            self.schedule_pages(recorder, cycle, catalog, review);
+        }
+        self.by_policy.retain(|policy, burst| {
+            let Some(index) = genesis.policy_index(policy) else { return false };
+            // The policy has found its symptom after all, or would not respond to it anyway.
+            if cycle.symptom_start(index).is_some() || recorder.would_ignore_symptom(cycle, index) {
+                burst.fault = None;
+            } else if cycle.pending_symptom(index).is_some() && review.now < burst.pages_from {
+                // The symptom may still be proven, so the page is postponed.
+                burst.pages_from = review.now.plus(review.parameters.longest_hold);
+            }
+            // A burst has no recovery, so its page ends after a fixed time.
+            let page_duration = review.page_after;
+            review.now < burst.pages_from.plus(page_duration)
+        });
+    }
+
+    /// Schedules a page for each policy whose condition a counter's large first value may have met.
+    fn schedule_pages(
+        &mut self,
+        recorder: &DecisionRecorder,
+        cycle: &Cycle,
+        catalog: &Catalog,
+        review: Review<'_>,
+    ) {
+        for (series, _, at) in catalog.large_first_values() {
+            for policy in recorder.policies_undecided_by(cycle, series, Some(catalog)) {
                 // Keep a page that is still needed, and never reopen a cancelled one for the same burst.
                 let known = self.by_policy.get(policy);
                 let has_page = known.is_some_and(|known| known.fault.is_some());
@@ -58,19 +84,6 @@ impl PossibleBursts {
                 self.by_policy.insert(policy.to_owned(), burst);
             }
         }
-        self.by_policy.retain(|policy, burst| {
-            let Some(index) = genesis.policy_index(policy) else { return false };
-            // The policy has found its symptom after all, or would not respond to it anyway.
-            if cycle.symptom_start(index).is_some() || recorder.would_ignore_symptom(cycle, index) {
-                burst.fault = None;
-            } else if cycle.pending_symptom(index).is_some() && review.now < burst.pages_from {
-                // The symptom may still be proven, so the page is postponed.
-                burst.pages_from = review.now.plus(review.parameters.longest_hold);
-            }
-            // A burst has no recovery, so its page ends after a fixed time.
-            let page_duration = review.page_after;
-            review.now < burst.pages_from.plus(page_duration)
-        });
     }
 
     pub(super) fn due(&self, policy: &str, now: UnixMillis) -> Option<&Fault> {

@@ -66,7 +66,8 @@ fn reached_caps<'a>(
         let paging_count = paging_counts.get(&name).copied().unwrap_or(0);
         let affected = paused_count.max(paging_count);
         // A cap that allows every target to be paused holds nothing back.
-        if affected >= quota.cap && quota.cap < quota.targets {
+        let is_restrictive = quota.cap < quota.targets;
+        if is_restrictive && affected >= quota.cap {
             let cause = format!(
                 "{affected} of {} targets are paused or have the symptom, so look for a common cause",
                 quota.targets

@@ -118,15 +118,17 @@ fn release_independent_faults(
         let Some(page) = &mut entry.page else { continue };
         let incident = incident_key(&entry.fault.problem);
         let is_own_page = page.key() == incident;
-        if is_own_page || listed.contains_key(&page.cause.key()) {
+        let is_independent = if is_own_page || listed.contains_key(&page.cause.key()) {
             page.absent_since = None;
-        } else if page.absent_since.is_none() {
-            page.absent_since = Some(now); // The cause has just gone.
-        }
-        // A new fault in this incident cannot be a consequence of a cause that has gone.
-        let has_worsened = incidents_with_new_faults.contains(&incident);
-        let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
-        if page.absent_since.is_some_and(|since| has_worsened || has_outlasted(since)) {
+            false
+        } else {
+            let cause_gone_since = *page.absent_since.get_or_insert(now);
+            let has_outlasted_cause =
+                now.since(cause_gone_since) > page_after && !entry.health.is_recovering();
+            // A new fault in this incident cannot be a consequence of a cause that has gone.
+            has_outlasted_cause || incidents_with_new_faults.contains(&incident)
+        };
+        if is_independent {
             tracker.endings.insert(page.key(), Ending::Moved);
             entry.page = None;
         } else {
@@ -169,34 +171,16 @@ fn assign_pages(
     }
 }
 
-/// Builds the page with this `key`, which is about `cause` and covers the faults in `members`. Its message
-/// describes one of them (the lead) or the cause, and lists the others as related.
+/// Builds the page with this `key`, which is about `cause` and covers the faults in `members`.
 fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
-    let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
     // A member that `is_restored` comes from a backup, and has not been seen since. It is described only if
     // all members are like that.
     let is_confirmed = members.iter().any(|entry| !entry.is_restored);
-    let described = Vec::from_iter(members.iter().filter(|entry| !is_confirmed || !entry.is_restored));
-    let cause_position = described.iter().position(|entry| incident_key(&entry.fault.problem) == key);
-    let lead_position = if described.len() == 1 { Some(0) } else { cause_position };
-    let mut message = match lead_position {
-        Some(position) => message_of(described[position]),
-        None => describe(cause, genesis),
-    };
-    let describes_consequence = lead_position.is_some() && cause_position.is_none();
-    if describes_consequence {
-        message.related.push(format!("Cause: {}", describe(cause, genesis).title));
+    let mut described = members.to_vec();
+    if is_confirmed {
+        described.retain(|entry| !entry.is_restored);
     }
-    let related = described
-        .iter()
-        .enumerate()
-        .filter(|(position, entry)| Some(*position) != lead_position && !entry.health.is_recovering());
-    for (_, entry) in related.take(MAX_RELATED) {
-        let title = message_of(entry).title;
-        if title != message.title {
-            message.related.push(title);
-        }
-    }
+    let message = page_message(&key, cause, described, genesis);
     // Each member also gets the cause's names, so that a route or a silence for the cause covers it.
     let cause_labels = labels(&cause.subject, genesis);
     let subjects = members.iter().map(|entry| {
@@ -214,6 +198,30 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
         message,
         is_confirmed,
     }
+}
+
+/// Writes the message of the page with this `key`. It describes the cause, or the page's only fault, and lists the
+/// other `faults` as related.
+fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: Option<&Genesis>) -> Message {
+    let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
+    let cause_position = faults.iter().position(|entry| incident_key(&entry.fault.problem) == key);
+    let mut message = if let Some(position) = cause_position {
+        // The cause is one of the faults, which has its own wording.
+        message_of(faults.remove(position))
+    } else if let [consequence] = faults[..] {
+        let mut message = message_of(consequence);
+        message.related.push(format!("Cause: {}", describe(cause, genesis).title));
+        return message;
+    } else {
+        describe(cause, genesis)
+    };
+    for entry in faults.iter().filter(|entry| !entry.health.is_recovering()).take(MAX_RELATED) {
+        let title = message_of(entry).title;
+        if title != message.title {
+            message.related.push(title);
+        }
+    }
+    message
 }
 
 /// Returns the warnings that no other problem causes, and that none of the `pages` is about.

@@ -117,19 +117,15 @@ impl JobBalance {
             Some(before) if before.without_arrivals.is_some() => before.missing_for.saturating_add(1),
             Some(_) | None => 0,
         };
-        // The backlog's gauge can show the last arrivals later than their counter did.
-        let gauge_may_lag = missing_for < GAUGE_LAG_WINDOWS;
-        let is_long_idle = idle_for >= IMBALANCE_WINDOWS;
-        let without_arrivals = if now.arrived.is_some() {
-            None
-        } else if let Some(bounds) = before.and_then(|before| before.without_arrivals)
-            && !gauge_may_lag
-            && !is_long_idle
-        {
-            Some(bounds.after(now))
-        } else {
-            Some(ArrivalBounds::starting_at(now))
-        };
+        // The bounds start again after a long idle period, and while the backlog's gauge may still show the last
+        // arrivals later than their counter did.
+        let must_restart = idle_for >= IMBALANCE_WINDOWS || missing_for < GAUGE_LAG_WINDOWS;
+        let previous_bounds =
+            if must_restart { None } else { before.and_then(|before| before.without_arrivals) };
+        let without_arrivals = now.arrived.is_none().then(|| match previous_bounds {
+            Some(bounds) => bounds.after(now),
+            None => ArrivalBounds::starting_at(now),
+        });
 
         // A deficit that has stopped growing was a one-off, such as a purge, so the count starts again.
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
@@ -214,27 +210,23 @@ impl InputActivity {
         durations: Durations,
     ) {
         for (source, accepted) in counts.filter(|(_, accepted)| *accepted > 0) {
-            let new_run = SourceRun {
-                accepted,
-                started: now.elapsed,
-                last: now,
-                previous: UnixMillis::ZERO,
-                is_steady: false,
-                is_paused: false,
-            };
-            let has_capacity = self.sources.len() < MAX_SOURCES;
-            match self.sources.get_mut(source) {
-                // The count has changed, so the source has exported. After a pause, that starts a new run.
-                Some(run) if run.accepted != accepted => {
-                    let started = if run.is_paused { now.elapsed } else { run.started };
-                    let has_run_long = time_between(started, now.elapsed) >= durations.steady_after;
-                    let is_steady = run.is_steady || (is_periodic(source) && has_run_long);
-                    *run = SourceRun { started, is_steady, previous: run.last.wall, ..new_run };
+            if let Some(run) = self.sources.get_mut(source) {
+                let has_exported = run.accepted != accepted;
+                if has_exported {
+                    run.record_export(accepted, now);
+                    let has_run_long = time_between(run.started, now.elapsed) >= durations.steady_after;
+                    run.is_steady = run.is_steady || (is_periodic(source) && has_run_long);
                 }
-                None if has_capacity => {
-                    self.sources.insert(source.clone(), new_run);
-                }
-                Some(_) | None => {}
+            } else if self.sources.len() < MAX_SOURCES {
+                let run = SourceRun {
+                    accepted,
+                    started: now.elapsed,
+                    last: now,
+                    previous: UnixMillis::ZERO,
+                    is_steady: false,
+                    is_paused: false,
+                };
+                self.sources.insert(source.clone(), run);
             }
         }
         for run in self.sources.values_mut() {
@@ -324,6 +316,19 @@ impl InputActivity {
             }
             Some(_) => SourceState::Present,
         }
+    }
+}
+
+impl SourceRun {
+    /// Records an export that has brought the source's total to `accepted`. After a pause, it starts a new run.
+    const fn record_export(&mut self, accepted: u64, now: Moment) {
+        if self.is_paused {
+            self.started = now.elapsed;
+            self.is_paused = false;
+        }
+        self.accepted = accepted;
+        self.previous = self.last.wall;
+        self.last = now;
     }
 }
 

@@ -34,16 +34,8 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
     let mut shared: BTreeMap<ProblemKey, Vec<Version<'_>>> = BTreeMap::new();
     let mut merged = Vec::new();
     for (replica, problems) in lists {
-        // Only a replica itself can observe these problems, so they need no confirmation.
-        let is_own =
-            |problem: &&Problem| problem.kind.is_local() && matches!(problem.subject, Subject::Replica(_));
-        // The map keeps one problem of each kind.
-        let own = BTreeMap::from_iter(problems.iter().filter(is_own).map(|problem| (problem.kind, problem)));
-        merged.extend(
-            own.values()
-                .map(|problem| MergedProblem { problem: about_itself(replica, problem), reported_by: 1 }),
-        );
-        let others = problems.iter().filter(|problem| !is_own(problem));
+        merged.extend(local_problems(replica, problems));
+        let others = problems.iter().filter(|problem| !is_local(problem));
         // The map removes duplicates, so that one replica cannot confirm its own claim.
         for (key, problem) in BTreeMap::from_iter(others.map(|problem| (problem.key(), problem))) {
             shared.entry(key).or_default().push((replica, problem));
@@ -68,6 +60,21 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
     }
     merged.sort_by_cached_key(|listed| listed.problem.key());
     merged
+}
+
+/// Returns whether only the reporting replica can observe the problem, so that it needs no confirmation.
+fn is_local(problem: &Problem) -> bool {
+    problem.kind.is_local() && matches!(problem.subject, Subject::Replica(_))
+}
+
+/// Returns the problems that only `replica` itself can observe, one of each kind.
+fn local_problems(replica: &str, problems: &[Problem]) -> Vec<MergedProblem> {
+    let local = problems.iter().filter(|problem| is_local(problem));
+    let by_kind = BTreeMap::from_iter(local.map(|problem| (problem.kind, problem)));
+    by_kind
+        .values()
+        .map(|problem| MergedProblem { problem: about_itself(replica, problem), reported_by: 1 })
+        .collect()
 }
 
 /// Returns the problem of a replica whose claims too few others confirm. Its cause is looked up in `merged`.

@@ -120,7 +120,26 @@ fn is_accounted_for(id: &TargetId, state: &ReplicatedState) -> bool {
 /// none. For example, the selector `dag_id={target.name}`, the series `dag_id=etl` and the template's
 /// `for_each` glob `airflow/dag/*` give `airflow/dag/etl`.
 fn implied_target(selector: &Selector, key: &SeriesKey, glob: &str) -> Option<TargetId> {
-    // `match_text` stores the text that each placeholder matched, and returns `None` on a mismatch.
+    let mut placeholders = match_placeholders(selector, key)?;
+    // `{target.id}` is the whole ID. Other placeholders are parts that follow the glob's fixed prefix.
+    if let Some(id) = placeholders.remove("id") {
+        return TargetId::new(id).ok();
+    }
+    let namespace = placeholders.remove("namespace");
+    let name = placeholders.into_values().next()?;
+    if let Some(namespace) = namespace {
+        return Some(object_target_id(base_of(glob), &[namespace, name]));
+    }
+    let fixed_prefix = glob.split('*').next()?;
+    match fixed_prefix.rsplit_once('/') {
+        Some((base, _)) => Some(object_target_id(base, &[name])),
+        None => TargetId::new(name).ok(),
+    }
+}
+
+/// Matches a template's selector against the series `key`. Returns the text that each placeholder matched, or `None`
+/// on a mismatch.
+fn match_placeholders<'a>(selector: &'a Selector, key: &SeriesKey) -> Option<BTreeMap<&'a str, String>> {
     let mut placeholders = BTreeMap::new();
     match_text(&selector.name, &key.name, &mut placeholders)?;
     if selector.source.as_ref().is_some_and(|source| *source != key.source) {
@@ -134,20 +153,7 @@ fn implied_target(selector: &Selector, key: &SeriesKey, glob: &str) -> Option<Ta
             return None;
         }
     }
-    // `{target.id}` is the whole ID. Other placeholders are parts that follow the glob's fixed prefix.
-    if let Some(id) = placeholders.remove("id") {
-        return TargetId::new(id).ok();
-    }
-    let namespace = placeholders.remove("namespace");
-    let name = placeholders.into_values().next()?;
-    let fixed_prefix = glob.split('*').next()?;
-    if let Some(namespace) = namespace {
-        return Some(object_target_id(base_of(glob), &[namespace, name]));
-    }
-    match fixed_prefix.rsplit_once('/') {
-        Some((base, _)) => Some(object_target_id(base, &[name])),
-        None => TargetId::new(name).ok(),
-    }
+    Some(placeholders)
 }
 
 /// Matches a text that has at most one placeholder, and records the placeholder's value. Returns `None` on a

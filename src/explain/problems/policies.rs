@@ -196,14 +196,7 @@ impl Review<'_> {
         let brief_period = self.parameters.window.times(BRIEF_WINDOWS);
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
         else {
-            let good = self.good(policy);
-            // The data is back. An open page needs a lasting recovery, and a warning only a brief one.
-            let is_too_early_to_judge = good == NO_NEWS;
-            return Observation::from(if before.is_paging() || is_too_early_to_judge {
-                good
-            } else {
-                Input::Good { lasts: brief_period }
-            });
+            return self.data_is_back(policy, before).into();
         };
         // The fault is listed only after a gap that is longer than normal for this series.
         let usual_gap = if judgement.has_rare_samples {
@@ -231,6 +224,18 @@ impl Review<'_> {
         // The reason to report if this input ends an open page.
         let ending = policy.release().unwrap_or(Ending::Paused);
         Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
+    }
+
+    /// Returns the input for a policy that has its data. An open page needs a lasting recovery, and a warning only
+    /// a brief one.
+    fn data_is_back(self, policy: &PolicyReview<'_>, before: Health) -> Input {
+        let lasting_recovery = self.good(policy);
+        let is_too_early_to_judge = lasting_recovery == NO_NEWS;
+        if before.is_paging() || is_too_early_to_judge {
+            lasting_recovery
+        } else {
+            Input::Good { lasts: self.parameters.window.times(BRIEF_WINDOWS) }
+        }
     }
 
     /// Judges a policy whose sender has ended its series, for each of the `POLICY_KINDS`. Only its pause can

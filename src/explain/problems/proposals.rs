@@ -23,23 +23,40 @@ pub(super) fn overdue_rollbacks(
     overdue.filter_map(|proposal| {
         let target = &proposal.change.target;
         let controls = state.operator_state().target(state.genesis().target_index(target)?)?;
-        let label = proposal.label();
-        let cause = if is_left_to_a_person(proposal) {
-            format!("{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not")
-        } else if let Some(reason) = dropped.get(target.as_str()) {
-            format!("the agent was to end {label}, but {reason}; ask them before you resume it, or leave it to them with `quorate stop --target {target}`")
-        } else if let Some(obstacle) = state.restore_obstacle(proposal) {
-            format!("{label} cannot be rolled back yet: {obstacle}; change that setting, or change the target in the engine")
-        } else if matches!(proposal.state, ProposalState::Restoring { .. }) {
-            format!("{label} has not returned it to {}", proposal.change.from)
-        } else {
-            format!("it changed after {label} failed, so nothing will return it to {}", proposal.change.from)
-        };
+        let cause = describe_overdue_rollback(state, proposal, dropped.get(target.as_str()));
         let mut fault = Fault::new(ProblemKind::NotRestored, Subject::Target(target.to_string()), cause);
         fault.shown_after = progress_limit(&state.genesis().parameters);
         // An operator who has stopped the target has taken it over.
         (!controls.is_stopped()).then_some(fault)
     })
+}
+
+/// Explains why a proposal's change has not been rolled back. `drop_reason` is why the target's agent recently
+/// dropped a plan, if it did.
+fn describe_overdue_rollback(
+    state: &ReplicatedState,
+    proposal: &Proposal,
+    drop_reason: Option<&String>,
+) -> String {
+    let target = &proposal.change.target;
+    let label = proposal.label();
+    if is_left_to_a_person(proposal) {
+        format!(
+            "{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not"
+        )
+    } else if let Some(reason) = drop_reason {
+        format!(
+            "the agent was to end {label}, but {reason}; ask them before you resume it, or leave it to them with `quorate stop --target {target}`"
+        )
+    } else if let Some(obstacle) = state.restore_obstacle(proposal) {
+        format!(
+            "{label} cannot be rolled back yet: {obstacle}; change that setting, or change the target in the engine"
+        )
+    } else if matches!(proposal.state, ProposalState::Restoring { .. }) {
+        format!("{label} has not returned it to {}", proposal.change.from)
+    } else {
+        format!("it changed after {label} failed, so nothing will return it to {}", proposal.change.from)
+    }
 }
 
 const fn is_left_to_a_person(proposal: &Proposal) -> bool {

@@ -58,24 +58,7 @@ pub fn summarize<'a>(
     problems: impl IntoIterator<Item = &'a Problem>,
     now: UnixMillis,
 ) -> Vec<ProblemLine<'a>> {
-    let by_key: BTreeMap<ProblemKey, &Problem> =
-        problems.into_iter().map(|problem| (problem.key(), problem)).collect();
-    let mut consequences: BTreeMap<&ProblemKey, Vec<&Problem>> = BTreeMap::new();
-    for (key, problem) in &by_key {
-        // A problem in a cycle of causes is its own root.
-        let root = root_cause(key, &by_key).unwrap_or(key);
-        let of_root = consequences.entry(root).or_default();
-        if root != key {
-            of_root.push(*problem);
-        }
-    }
-    let mut causes = Vec::from_iter(consequences.into_iter().map(|(key, consequences)| {
-        let cause = by_key[key];
-        // A line is as urgent as its most urgent problem, which has the lowest `Severity`.
-        let severity =
-            consequences.iter().map(|problem| problem.severity).fold(cause.severity, Severity::min);
-        RootCause { severity, problem: cause, consequences }
-    }));
+    let mut causes = group_by_root_cause(problems);
     causes.sort_by_key(|cause| cause.severity);
     let mut lines = Vec::new();
     // Root causes of the same kind and severity share a line if there are enough of them.
@@ -89,6 +72,28 @@ pub fn summarize<'a>(
         }
     }
     lines
+}
+
+/// Returns each root cause among `problems` with its consequences, in the order of their keys.
+fn group_by_root_cause<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<RootCause<'a>> {
+    let by_key: BTreeMap<ProblemKey, &Problem> =
+        problems.into_iter().map(|problem| (problem.key(), problem)).collect();
+    let mut consequences: BTreeMap<&ProblemKey, Vec<&Problem>> = BTreeMap::new();
+    for (key, problem) in &by_key {
+        // A problem in a cycle of causes is its own root.
+        let root = root_cause(key, &by_key).unwrap_or(key);
+        let of_root = consequences.entry(root).or_default();
+        if root != key {
+            of_root.push(*problem);
+        }
+    }
+    Vec::from_iter(consequences.into_iter().map(|(key, consequences)| {
+        let cause = by_key[key];
+        // A line is as urgent as its most urgent problem, which has the lowest `Severity`.
+        let severity =
+            consequences.iter().map(|problem| problem.severity).fold(cause.severity, Severity::min);
+        RootCause { severity, problem: cause, consequences }
+    }))
 }
 
 /// A problem that no other problem causes, with all that follow from it.

@@ -103,17 +103,23 @@ impl Tracker {
             self.remove(key, ending);
             return fault;
         }
-        // Only a bad input replaces the stored description.
-        let is_bad = matches!(input, Input::Bad { .. });
-        if is_bad && let Some(fault) = fault {
-            self.store(key, health, fault, is_fresh);
-        } else if let Some(entry) = self.entries.get_mut(key) {
-            entry.health = health;
-        }
-        if !is_bad || health.is_paging() {
+        if !matches!(input, Input::Bad { .. }) {
+            // Only a bad input replaces the stored description, or is listed.
+            self.set_health(key, health);
             return None;
         }
-        self.entries.get(key).map(|entry| entry.fault.clone())
+        match fault {
+            Some(fault) => self.store(key, health, fault, is_fresh),
+            None => self.set_health(key, health),
+        }
+        if health.is_paging() { None } else { self.entries.get(key).map(|entry| entry.fault.clone()) }
+    }
+
+    /// Updates the health of `key`, if it is tracked.
+    fn set_health(&mut self, key: &ProblemKey, health: Health) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.health = health;
+        }
     }
 
     /// Stores the health and the newest description of a fault. `is_fresh` is whether this observation

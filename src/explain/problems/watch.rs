@@ -262,14 +262,7 @@ impl ProblemWatch {
         faults.extend(state_faults(state).chain(missing_target_faults(&self.missing_targets)));
         faults.extend(overdue_rollbacks(state, &self.dropped_plans));
         faults.extend(self.notes.values().cloned());
-        // The pages of policies are judged only in a review, and stay listed in between.
-        let paging = self.memory.faults.entries.values().filter(|entry| entry.health.is_paging());
-        faults.extend(
-            paging
-                .map(|entry| &entry.fault)
-                .filter(|fault| POLICY_KINDS.contains(&fault.problem.kind))
-                .cloned(),
-        );
+        faults.extend(self.paging_policy_faults().cloned());
         // A policy may have been removed since the last review.
         let is_of_removed_policy = |problem: &Problem| {
             POLICY_KINDS.contains(&problem.kind)
@@ -277,13 +270,7 @@ impl ProblemWatch {
         };
         faults.retain(|fault| !is_of_removed_policy(&fault.problem));
         excuse_leaving_members(&mut faults, state);
-        // A fault without a start time gets the time at which this process first saw it.
-        let earlier = std::mem::take(&mut self.first_seen);
-        for fault in &mut faults {
-            let first = earlier.get(&fault.problem.key()).copied().unwrap_or(now);
-            fault.problem.since_ms.get_or_insert(first.wall);
-            self.first_seen.insert(fault.problem.key(), first);
-        }
+        self.record_first_seen(&mut faults, now);
         self.track_components(&faults, Some(state), now);
         // A fault is listed once it pages, or has lasted for its `shown_after`.
         faults.retain_mut(|fault| {
@@ -297,6 +284,23 @@ impl ProblemWatch {
             seen_for >= fault.shown_after.min(self.page_after)
         });
         list_problems(faults)
+    }
+
+    /// Returns the faults of policies that page. They are judged only in a review, and stay listed in between.
+    fn paging_policy_faults(&self) -> impl Iterator<Item = &Fault> {
+        let paging = self.memory.faults.entries.values().filter(|entry| entry.health.is_paging());
+        paging.map(|entry| &entry.fault).filter(|fault| POLICY_KINDS.contains(&fault.problem.kind))
+    }
+
+    /// Records when this process first saw each fault, and uses that as the start time of those without one. Forgets
+    /// all other faults.
+    fn record_first_seen(&mut self, faults: &mut [Fault], now: Moment) {
+        let earlier = std::mem::take(&mut self.first_seen);
+        for fault in faults {
+            let first = earlier.get(&fault.problem.key()).copied().unwrap_or(now);
+            fault.problem.since_ms.get_or_insert(first.wall);
+            self.first_seen.insert(fault.problem.key(), first);
+        }
     }
 
     /// Returns the open pages and warnings to deliver, and why the pages that have just ended did so.
@@ -428,22 +432,8 @@ impl PagingMemory {
         review: Review<'_>,
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
-        // Whether the sender has ended the series is stored, because the monitor forgets that soon.
-        let had_ended = self.ended.remove(name);
-        let has_ended = policy.has_ended(had_ended);
-        if has_ended {
-            self.ended.insert(name.to_owned());
-        }
-        let before = self.readings.remove(name).unwrap_or_default();
-        // Readings are followed only for a policy that acts or pages.
-        let mut readings = Health::Healthy;
-        if !has_ended && (policy.has_action() || policy.would_page()) {
-            readings = review.readings_after(before, policy.evidence);
-        }
-        if readings != Health::Healthy {
-            self.readings.insert(name.to_owned(), readings);
-        }
-        self.faults.has_changed |= readings != before || has_ended != had_ended;
+        let has_ended = self.update_ended(name, policy);
+        let readings = self.update_readings(name, policy, has_ended, review);
         // One observation for each of `keys`, in the same order.
         let observations = if has_ended {
             review.ended(policy)
@@ -471,6 +461,37 @@ impl PagingMemory {
             notes.push(policy.fault(ProblemKind::Held));
         }
         notes
+    }
+
+    /// Returns whether the sender has ended the policy's series, and stores that, because the monitor forgets it soon.
+    fn update_ended(&mut self, name: &str, policy: &PolicyReview<'_>) -> bool {
+        let had_ended = self.ended.remove(name);
+        let has_ended = policy.has_ended(had_ended);
+        if has_ended {
+            self.ended.insert(name.to_owned());
+        }
+        self.faults.has_changed |= has_ended != had_ended;
+        has_ended
+    }
+
+    /// Updates and returns the health of a policy's readings. They count as healthy if its series `has_ended`, or
+    /// the policy neither acts nor pages.
+    fn update_readings(
+        &mut self,
+        name: &str,
+        policy: &PolicyReview<'_>,
+        has_ended: bool,
+        review: Review<'_>,
+    ) -> Health {
+        let before = self.readings.remove(name).unwrap_or_default();
+        let is_followed = !has_ended && (policy.has_action() || policy.would_page());
+        let readings =
+            if is_followed { review.readings_after(before, policy.evidence) } else { Health::Healthy };
+        if readings != Health::Healthy {
+            self.readings.insert(name.to_owned(), readings);
+        }
+        self.faults.has_changed |= readings != before;
+        readings
     }
 }
 

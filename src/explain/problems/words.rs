@@ -41,14 +41,20 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
         since: problem.since_ms.unwrap_or_default(),
         seen,
         action: action.to_owned(),
-        // Every next step becomes a sentence that names a command.
-        next: match next {
-            command if command.starts_with('`') => format!("Run {command}."),
-            advice if advice.contains("`quorate ") => format!("{}.", capitalize(&advice)),
-            advice => format!("{}. `quorate status` has the details.", capitalize(&advice)),
-        },
+        next: to_sentence_with_command(&next),
         errors,
         ..Message::default()
+    }
+}
+
+/// Turns a next step into a sentence that names a command.
+fn to_sentence_with_command(next: &str) -> String {
+    if next.starts_with('`') {
+        format!("Run {next}.")
+    } else if next.contains("`quorate ") {
+        format!("{}.", capitalize(next))
+    } else {
+        format!("{}. `quorate status` has the details.", capitalize(next))
     }
 }
 
