@@ -115,12 +115,7 @@ impl WatchFile {
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
             return false;
         }
-        // A syntax error counts as no match, because every kind of file reports it in the same way.
-        let table = toml::from_str::<toml::Table>(&text).unwrap_or_default();
-        let mut engines = table.get("engine").and_then(toml::Value::as_array).into_iter().flatten();
-        // An agent's file has `[[engine]]` tables too, but without `type` or `url`.
-        table.contains_key("pipeline")
-            || engines.any(|engine| engine.get("type").or(engine.get("url")).is_some())
+        has_watcher_tables(&text)
     }
 
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
@@ -207,6 +202,15 @@ impl WatchFile {
             send_error_text: self.raw.send_error_text,
         }
     }
+}
+
+/// Returns whether a TOML file has a `[[pipeline]]` table, or an `[[engine]]` table of a watcher. A syntax error counts
+/// as no match, because every kind of file reports it in the same way.
+fn has_watcher_tables(text: &str) -> bool {
+    let table = toml::from_str::<toml::Table>(text).unwrap_or_default();
+    let mut engines = table.get("engine").and_then(toml::Value::as_array).into_iter().flatten();
+    // An agent's file has `[[engine]]` tables too, but without `type` or `url`.
+    table.contains_key("pipeline") || engines.any(|engine| engine.get("type").or(engine.get("url")).is_some())
 }
 
 /// Checks a `[[pipeline]]` table, which must have at least one setting besides its selectors.

@@ -27,7 +27,7 @@ use quorate_engines::{
     facts::{Blocker, Component, LoadError, Unscheduled},
     reader::{Definition, EngineType, Listing, Purpose, Reader},
 };
-use quorate_pipelines::Override;
+use quorate_pipelines::{Override, Status};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
@@ -248,6 +248,18 @@ impl Fleet {
         ids.sort_by_key(|id| !is_overdue(id));
         let status_before = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
         self.read_each(&ids, since, progress).await;
+        self.await_scheduler(ids, &status_before, since, progress).await;
+    }
+
+    /// Reads again those pipelines whose status is worse than `status_before` only because a due run does not exist
+    /// yet. Stops when the scheduler is down, or has had its usual time and creates no more of these runs.
+    async fn await_scheduler(
+        &mut self,
+        mut ids: Vec<String>,
+        status_before: &BTreeMap<String, Status>,
+        since: Option<UnixMillis>,
+        progress: &dyn Fn(Progress),
+    ) {
         let mut previous_awaiting_count = usize::MAX;
         loop {
             ids.retain(|id| {
@@ -264,7 +276,6 @@ impl Fleet {
                 awaiting.iter().filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
             let has_had_time = last_read_at.since(last_due.min(self.listed_at)) >= SCHEDULER_LAG;
             let is_making_progress = ids.len() < previous_awaiting_count;
-            // Keep waiting past the usual lag only while the scheduler is still creating these runs.
             if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
                 return;
             }

@@ -172,18 +172,8 @@ impl RawEngine {
             );
         }
         let resolve = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
-        let files =
-            [&self.password_file, &self.token_file].into_iter().filter_map(resolve).map(SecretSource::File);
-        let variables =
-            self.password_env.iter().chain(&self.token_env).cloned().map(SecretSource::Environment);
-        let mut secrets = Vec::from_iter(files.chain(variables));
-        if secrets.len() > 1 {
-            return Err("set only one of `password_file`, `password_env`, `token_file` and `token_env`");
-        }
-        if self.user.is_some() != (self.password_file.is_some() || self.password_env.is_some()) {
-            return Err("set `user` together with `password_file` or `password_env`");
-        }
-        let has_credentials = !secrets.is_empty() || self.header_file.is_some();
+        let secret = self.read_secret_source(directory)?;
+        let has_credentials = secret.is_some() || self.header_file.is_some();
         if has_credentials && !self.allow_http && !is_confidential(url) {
             return Err(
                 "the credentials would be sent unencrypted; use https://, or set `allow_http = true` if you trust the network",
@@ -192,10 +182,31 @@ impl RawEngine {
         Ok(EngineAccess {
             url: url.to_owned(),
             user: self.user.clone(),
-            secret: secrets.pop(),
+            secret,
             ca_file: resolve(&self.ca_file),
             header_file: resolve(&self.header_file),
             allows_http: self.allow_http,
         })
+    }
+
+    /// Returns the file or environment variable with the password or token. At most one may be set, and `user` must
+    /// be set exactly if it is a password.
+    fn read_secret_source(&self, directory: &Path) -> Result<Option<SecretSource>, &'static str> {
+        let files = self
+            .password_file
+            .iter()
+            .chain(&self.token_file)
+            .map(|file| SecretSource::File(directory.join(file)));
+        let variables =
+            self.password_env.iter().chain(&self.token_env).cloned().map(SecretSource::Environment);
+        let mut secrets = Vec::from_iter(files.chain(variables));
+        if secrets.len() > 1 {
+            return Err("set only one of `password_file`, `password_env`, `token_file` and `token_env`");
+        }
+        let has_password = self.password_file.is_some() || self.password_env.is_some();
+        if self.user.is_some() != has_password {
+            return Err("set `user` together with `password_file` or `password_env`");
+        }
+        Ok(secrets.pop())
     }
 }

@@ -103,6 +103,7 @@ pub(super) fn read_queries(
     }))
 }
 
+/// Validates one `[[query]]` table.
 fn read_query(table: &RawQuery, source: ConfigText<'_>) -> Result<GaugeQuery, ConfigError> {
     let name = table.name.get_ref();
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "_.:".contains(letter);

@@ -125,18 +125,7 @@ impl Fleet {
     /// longer lists is forgotten, unless `may_return` is true for its ID.
     pub(crate) fn remember(&mut self, may_return: impl Fn(&str) -> bool) {
         let now = self.listed_at;
-        // Stored definitions are kept a little longer: a starting engine can omit a code location's pipelines
-        // for a while before it reports the load error.
-        self.memory.pipelines.retain(|id, known| {
-            if may_return(id) {
-                return true;
-            }
-            if known.definition.is_none() {
-                return false;
-            }
-            let absent_since = *known.absent_since.get_or_insert(now);
-            now.since(absent_since) < MIN_ABSENCE
-        });
+        self.memory.pipelines.retain(|id, known| may_return(id) || known.is_kept_while_absent(now));
         for (id, entry) in &mut self.entries {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
@@ -148,20 +137,36 @@ impl Fleet {
                     entry.rejudge(&self.memory.outages, now);
                 }
             }
-            // The definition restores a pipeline that a load error hides, and reveals a changed schedule.
-            let is_needed_later = entry.definition.source.is_some() || entry.definition.infers_missed_runs();
-            let known = PipelineMemory {
-                pauses: entry.records.pauses.clone(),
-                missed: entry.records.next_due.filter(|due| *due <= now),
-                created: entry.records.created,
-                successes: entry.remembered_successes.clone(),
-                failure: entry.remembered_failure.clone(),
-                definition: is_needed_later.then(|| entry.definition.clone()),
-                absent_since: None,
-                reruns_after: (entry.reruns_after > UnixMillis::ZERO).then_some(entry.reruns_after),
-            };
-            self.memory.pipelines.insert(id.clone(), known);
+            self.memory.pipelines.insert(id.clone(), PipelineMemory::of(entry, now));
         }
+    }
+}
+
+impl PipelineMemory {
+    /// Returns what must survive a restart of a listed pipeline.
+    fn of(entry: &Entry, now: UnixMillis) -> Self {
+        // The definition restores a pipeline that a load error hides, and reveals a changed schedule.
+        let is_needed_later = entry.definition.source.is_some() || entry.definition.infers_missed_runs();
+        Self {
+            pauses: entry.records.pauses.clone(),
+            missed: entry.records.next_due.filter(|due| *due <= now),
+            created: entry.records.created,
+            successes: entry.remembered_successes.clone(),
+            failure: entry.remembered_failure.clone(),
+            definition: is_needed_later.then(|| entry.definition.clone()),
+            absent_since: None,
+            reruns_after: (entry.reruns_after > UnixMillis::ZERO).then_some(entry.reruns_after),
+        }
+    }
+
+    /// Records that the pipeline is absent, and returns whether to keep it. A stored definition is kept for
+    /// [`MIN_ABSENCE`]: a starting engine can omit a code location's pipelines before it reports the load error.
+    fn is_kept_while_absent(&mut self, now: UnixMillis) -> bool {
+        if self.definition.is_none() {
+            return false;
+        }
+        let absent_since = *self.absent_since.get_or_insert(now);
+        now.since(absent_since) < MIN_ABSENCE
     }
 }
 

@@ -88,7 +88,7 @@ impl Fleet {
             let is_verdict_current = can_rejudge && entry.rejudge(&self.memory.outages, now);
             if is_verdict_current {
                 if !entry.settings.ignore {
-                    refresh_candidates.push((entry.read_at, id));
+                    refresh_candidates.push((entry.read_at, id.as_str()));
                 }
             } else if entry.next_attempt_at() <= now {
                 // Its history is needed, and it is not backing off after a failed read.
@@ -96,22 +96,34 @@ impl Fleet {
                 to_read.push(id.clone());
             }
         }
-        // Refresh each pipeline once in nine tenths of the interval, so that none comes due. Each poll takes
-        // a part in proportion to the time since the previous one.
-        let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
-        let elapsed_ms = now.since(previous_poll).as_millis();
-        let refreshes_now = (refresh_candidates.len() as u64).saturating_mul(elapsed_ms).div_ceil(cycle_ms);
-        // Those that were read longest ago come first.
-        refresh_candidates.sort_unstable();
-        refresh_candidates.truncate(MAX_ROUTINE_READS);
-        for (position, (read_at, id)) in (0..).zip(refresh_candidates) {
-            let is_overdue = now.since(read_at) >= refresh_interval;
-            if position < refreshes_now || is_overdue {
-                to_read.push(id.clone());
-            }
-        }
+        to_read.extend(choose_refreshes(refresh_candidates, refresh_interval, previous_poll, now));
         to_read
     }
+}
+
+/// Returns the pipelines that get a routine refresh in this poll. `candidates` has each one's last read and ID.
+fn choose_refreshes(
+    mut candidates: Vec<(UnixMillis, &str)>,
+    refresh_interval: Millis,
+    previous_poll: UnixMillis,
+    now: UnixMillis,
+) -> Vec<String> {
+    // Refresh each pipeline once in nine tenths of the interval, so that none comes due. Each poll takes
+    // a part in proportion to the time since the previous one.
+    let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
+    let elapsed_ms = now.since(previous_poll).as_millis();
+    let quota = (candidates.len() as u64).saturating_mul(elapsed_ms).div_ceil(cycle_ms);
+    // Those that were read longest ago come first.
+    candidates.sort_unstable();
+    candidates.truncate(MAX_ROUTINE_READS);
+    let mut chosen = Vec::new();
+    for (position, (read_at, id)) in (0..).zip(candidates) {
+        let is_overdue = now.since(read_at) >= refresh_interval;
+        if position < quota || is_overdue {
+            chosen.push(id.to_owned());
+        }
+    }
+    chosen
 }
 
 /// Replaces the entry's record of a run with its new state. An ignored pipeline keeps no runs.

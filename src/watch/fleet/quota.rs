@@ -4,7 +4,7 @@
 
 use super::{Fleet, gather::gather};
 use quorate_engines::reader::{History, NewestRuns};
-use quorate_pipelines::{RunState, Runs, SUCCESSES_NEEDED};
+use quorate_pipelines::{Run, RunState, Runs, SUCCESSES_NEEDED};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::UnixMillis;
 
@@ -49,13 +49,9 @@ impl Fleet {
     /// run. Returns `false`, and changes nothing, if the pipeline's own history must be read instead.
     fn judge_by_newest_runs(&mut self, id: &str, newest: Runs, is_complete: bool, now: UnixMillis) -> bool {
         let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
-        let has_all_open_runs = self.knows_open_runs
-            && entry
-                .records
-                .runs
-                .iter()
-                .filter(|run| run.state == RunState::Open)
-                .all(|open| newest.iter().any(|run| run.id == open.id));
+        let is_open_and_omitted =
+            |known: &Run| known.state == RunState::Open && newest.iter().all(|run| run.id != known.id);
+        let has_all_open_runs = self.knows_open_runs && !entry.records.runs.iter().any(is_open_and_omitted);
         let has_enough_successes = newest.automatic_successes().count() >= SUCCESSES_NEEDED;
         let has_needed_runs = is_complete || (has_all_open_runs && has_enough_successes);
 

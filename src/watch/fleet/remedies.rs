@@ -5,6 +5,7 @@
 use super::Fleet;
 use crate::config::EngineName;
 use quorate_explain::{remedies::Remedy, text::escape_line};
+use quorate_pipelines::Pipeline;
 use quorate_types::UnixMillis;
 
 impl Fleet {
@@ -27,18 +28,24 @@ impl Fleet {
                 .max()
                 .unwrap_or(UnixMillis::ZERO);
             entry.remedy = its_remedies.iter().find_map(|remedy| describe(remedy));
-            let pause = entry.records.pauses.iter_mut().find(|pause| pause.during.end.is_none());
-            if let Some(pause) = pause
-                && !pause.is_by_quorate
-                && its_remedies.iter().any(|remedy| remedy.has_paused)
-            {
-                pause.is_by_quorate = true;
+            let is_paused_by_policy = its_remedies.iter().any(|remedy| remedy.has_paused);
+            if is_paused_by_policy && attribute_pause_to_quorate(&mut entry.records) {
                 changed.push(id.clone());
             }
         }
         // A pause by quorate pages, and a verdict may get worse only after a full read.
         self.read_histories(changed, None, &|_| ()).await;
     }
+}
+
+/// Marks the pipeline's current pause as quorate's. Returns false if it is not paused, or the pause was marked before.
+fn attribute_pause_to_quorate(records: &mut Pipeline) -> bool {
+    let Some(pause) = records.pauses.iter_mut().find(|pause| pause.during.end.is_none()) else {
+        return false;
+    };
+    let was_marked = pause.is_by_quorate;
+    pause.is_by_quorate = true;
+    !was_marked
 }
 
 fn describe(Remedy { policy, progress, .. }: &Remedy) -> Option<String> {

@@ -4,7 +4,9 @@
 
 use super::{Fleet, Progress, Stage, entry::Coverage, gather::gather};
 use quorate_engines::reader::NewestRuns;
+use quorate_pipelines::Run;
 use quorate_runtime::clock::wall_clock;
+use quorate_types::UnixMillis;
 
 /// The number of pipelines in one request, in each round. A page has 100 runs or more, and a pipeline that is well usually
 /// needs six. Later rounds take the pipelines that busier ones have crowded out.
@@ -16,12 +18,7 @@ impl Fleet {
     /// Reads the newest runs of many pipelines in each request, and accepts those that are clearly well. The
     /// others stay unread, so their histories are read later.
     pub(super) async fn screen(&mut self, progress: &dyn Fn(Progress)) {
-        let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
-        // Group pipelines that run equally often, so that none crowds the others out of a page of runs.
-        unread.sort_by_cached_key(|entry| {
-            (entry.definition.is_paused, entry.definition.schedule.as_deref().map(frequency_key))
-        });
-        let mut undecided = Vec::from_iter(unread.into_iter().map(|entry| entry.definition.id.clone()));
+        let mut undecided = self.unread_by_frequency();
         let total = undecided.len();
         // Each round retries the undecided pipelines in smaller groups.
         for size in GROUP_SIZES {
@@ -39,22 +36,38 @@ impl Fleet {
                 // After a failed request, the group's histories are read one by one instead.
                 let Ok(NewestRuns { mut runs, is_complete }) = page else { continue };
                 for id in group {
-                    let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
                     let newest = runs.remove(*id).unwrap_or_default();
                     // With this many runs, a smaller group would not change the result.
                     let is_decisive = is_complete || newest.len() >= DECISIVE_RUNS;
-                    // Runs from an earlier round are as new as these, so together they still have no gap.
-                    newest.into_iter().for_each(|run| entry.records.runs.insert(run));
-                    let coverage = if is_complete { Coverage::Complete } else { Coverage::NewestRuns };
-                    let is_well = entry.accept_if_well(coverage, &self.memory.outages, now);
-                    // Busier pipelines filled the page, so try this one again in a smaller group.
+                    let is_well = self.screen_pipeline(id, newest, is_complete, now);
                     if !is_well && !is_decisive {
+                        // Busier pipelines filled the page, so try this one again in a smaller group.
                         crowded_out.push((*id).to_owned());
                     }
                 }
             }
             undecided = crowded_out;
         }
+    }
+
+    /// Returns the IDs of the pipelines whose history is needed. Those that run equally often are adjacent, so that
+    /// none crowds the others in its group out of a page of runs.
+    fn unread_by_frequency(&self) -> Vec<String> {
+        let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
+        unread.sort_by_cached_key(|entry| {
+            (entry.definition.is_paused, entry.definition.schedule.as_deref().map(frequency_key))
+        });
+        unread.into_iter().map(|entry| entry.definition.id.clone()).collect()
+    }
+
+    /// Adds a pipeline's `newest` runs, which are all of them if `is_complete`. Accepts the pipeline if they show
+    /// that it is well, and returns whether they do.
+    fn screen_pipeline(&mut self, id: &str, newest: Vec<Run>, is_complete: bool, now: UnixMillis) -> bool {
+        let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
+        // Runs from an earlier round are as new as these, so together they still have no gap.
+        newest.into_iter().for_each(|run| entry.records.runs.insert(run));
+        let coverage = if is_complete { Coverage::Complete } else { Coverage::NewestRuns };
+        entry.accept_if_well(coverage, &self.memory.outages, now)
     }
 }
 

@@ -111,15 +111,17 @@ impl Tracked {
 
         // The notice is the new page or warning that is due, or the end of a page.
         let notice = self.alerts.update(verdict, now);
-        let announcement = match (notice, &self.open) {
+        let announcement = match notice {
             // What was already broken when the watcher first looked gets no page of its own.
-            (Some(_), _) if is_first_verdict && is_dormant(verdict, now) => Announcement::Dormant,
-            (Some(_), _) if is_first_start => Announcement::InSummary,
-            (Some(Notice::Page), _) => Announcement::Page,
-            (Some(Notice::Warning), _) => Announcement::Warning { at: now },
-            // Nothing new is sent, so the announcement stays, unless it was the page for being unreadable.
-            (None, Some(open)) if self.alerts.is_paging() || !paged_as_unreadable => open.announcement,
-            (Some(Notice::PageEnded) | None, _) => Announcement::None,
+            Some(_) if is_first_verdict && is_dormant(verdict, now) => Announcement::Dormant,
+            Some(_) if is_first_start => Announcement::InSummary,
+            Some(Notice::Page) => Announcement::Page,
+            Some(Notice::Warning) => Announcement::Warning { at: now },
+            Some(Notice::PageEnded) => Announcement::None,
+            // The only page was the one for being unreadable, which this verdict ends.
+            None if paged_as_unreadable && !self.alerts.is_paging() => Announcement::None,
+            // Nothing new is sent, so the earlier announcement stays.
+            None => self.open.as_ref().map_or(Announcement::None, |open| open.announcement),
         };
         match (self.alerts.is_paging(), verdict.status) {
             (true, Status::Page) => self.set_open(Urgency::Page, announcement, observation),
@@ -129,15 +131,8 @@ impl Tracked {
             (false, _) => self.open = None,
         }
 
-        if !had_page || self.has_page() {
-            return None;
-        }
-        Some(match verdict.status {
-            Status::Manual | Status::Ignored => Ending::Removed,
-            _ if verdict.is_paused => Ending::Paused,
-            _ if was_paused => Ending::Resumed,
-            Status::Page | Status::Warning | Status::Unknown | Status::Well => Ending::Recovered,
-        })
+        let has_page_ended = had_page && !self.has_page();
+        has_page_ended.then(|| reason_for_ending(verdict, was_paused))
     }
 
     /// Pages for a pipeline that has been unreadable for too long, unless it already pages for its runs.
@@ -220,6 +215,19 @@ impl Tracked {
             message.since = message.since.min(open.message.since);
         }
         self.open = Some(Open { urgency, announcement, subject, message });
+    }
+}
+
+/// Returns why a pipeline's page has ended. `was_paused` is whether it was paused at the previous verdict.
+fn reason_for_ending(verdict: &Verdict, was_paused: bool) -> Ending {
+    if matches!(verdict.status, Status::Manual | Status::Ignored) {
+        Ending::Removed
+    } else if verdict.is_paused {
+        Ending::Paused
+    } else if was_paused {
+        Ending::Resumed
+    } else {
+        Ending::Recovered
     }
 }
 

@@ -122,16 +122,7 @@ impl PipelineExplanation {
         let allowance = verdict.norms.allowance;
         let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
         self.allowance_ms = Some(allowance);
-        let schedule = entry.definition.schedule.as_deref().unwrap_or("none");
-        // A period can be learned only from two runs or more.
-        if entry.records.runs.automatic().nth(1).is_some() {
-            self.add(
-                "schedule",
-                &format!("{schedule}; its runs are usually {} apart", format_elapsed(verdict.norms.period)),
-            );
-        } else {
-            self.add("schedule", schedule);
-        }
+        self.add("schedule", &describe_schedule(entry, verdict));
         self.add("allowance", &format!("{} for a run to succeed", format_elapsed(allowance)));
         // Time does not count during a pause or an outage, so nothing can be forecast.
         let is_stopped = verdict.is_paused || fleet.is_scheduler_down();
@@ -158,6 +149,11 @@ impl PipelineExplanation {
             None => format!("when a run has had no success for {}", format_elapsed(limit)),
         };
         self.add("pages", &pages);
+        self.add_settings_advice(fleet, entry, limit, allowance);
+    }
+
+    /// Adds the settings that change when the pipeline pages (now after `limit`) and warns (now after `allowance`).
+    fn add_settings_advice(&mut self, fleet: &Fleet, entry: &Entry, limit: Millis, allowance: Millis) {
         let change = format!(
             "the {} pages that long after a run was due; the {} warns later",
             fleet.engine().setting("deadline", &round_up(limit)),
@@ -174,6 +170,17 @@ impl PipelineExplanation {
                 ),
             );
         }
+    }
+}
+
+/// Describes a pipeline's schedule, and its usual period if it has the two runs needed to learn one.
+fn describe_schedule(entry: &Entry, verdict: &Verdict) -> String {
+    let schedule = entry.definition.schedule.as_deref().unwrap_or("none");
+    let has_two_runs = entry.records.runs.automatic().nth(1).is_some();
+    if has_two_runs {
+        format!("{schedule}; its runs are usually {} apart", format_elapsed(verdict.norms.period))
+    } else {
+        schedule.to_owned()
     }
 }
 

@@ -207,8 +207,9 @@ impl EngineMessages<'_> {
         let parts = [words::describe_problem(entry), cause, expected].into_iter().flatten();
         message.seen = Vec::from_iter(parts.map(|part| format!("{}.", capitalize(&part)))).join(" ");
         message.errors.extend(error);
-        let mut pauses = entry.records.pauses.iter();
-        message.action = if pauses.any(|pause| pause.is_by_quorate && pause.during.end.is_none()) {
+        let is_paused_by_quorate =
+            entry.records.pauses.iter().any(|pause| pause.is_by_quorate && pause.during.end.is_none());
+        message.action = if is_paused_by_quorate {
             format!("Only a person resumes this {noun}.")
         } else {
             entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned())

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     Depth, Fleet, Report,
     config::EngineName,
-    incidents::{Endings, EngineState, FaultKind},
+    incidents::{Endings, EngineState, FaultKind, Incidents},
     report::EngineMessages,
 };
 use quorate_engines::{
@@ -183,13 +183,7 @@ impl EngineReader {
         }
         let failed_queries = messages.about_failed_queries(fleet, pools_error);
         endings.extend(incidents.observe_fault(name, FaultKind::FailedQueries, failed_queries, now));
-        let down = messages.about_needed_components(fleet);
-        let is_unknown = |open: &Message| messages.is_unknown_component(fleet, &open.thing);
-        // An open component fault must not end merely because that component's state could not be read.
-        let is_state_known = down.is_some() || !incidents.component_fault().is_some_and(is_unknown);
-        if is_state_known {
-            endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
-        }
+        endings.extend(observe_components(incidents, &messages, fleet));
 
         // At the first start, one summary lists every broken pipeline. If some could not be read, it waits
         // for one more read, so that a brief error does not keep them out of it.
@@ -232,4 +226,15 @@ impl EngineReader {
         }
         memory.incidents.observe_engine(name, EngineState::Unreadable(message), now)
     }
+}
+
+/// Updates the incident about the engine's needed components that are down. Returns the pages that have ended.
+fn observe_components(incidents: &mut Incidents, messages: &EngineMessages<'_>, fleet: &Fleet) -> Endings {
+    let down = messages.about_needed_components(fleet);
+    let is_unknown = |open: &Message| messages.is_unknown_component(fleet, &open.thing);
+    if down.is_none() && incidents.component_fault().is_some_and(is_unknown) {
+        // An open fault must not end merely because that component's state could not be read.
+        return Endings::new();
+    }
+    incidents.observe_fault(messages.name, FaultKind::Component, down, messages.now)
 }
