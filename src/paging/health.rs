@@ -41,37 +41,55 @@ impl Health {
     /// and keeps paging until it has been good for long enough, or is gone.
     #[must_use]
     pub fn after(self, input: Input, now: UnixMillis) -> Self {
-        // `since` is when the subject became unwell, and `good_since` when its current run of good inputs began.
-        let (since, good_since) = match self {
-            Self::Healthy => (None, None),
-            // A clock that was set back must not delay a page or its end.
-            Self::Unwell { since, good_since } | Self::Paging { since, good_since } => {
-                (Some(since.min(now)), good_since.map(|time| time.min(now)))
+        match input {
+            Input::Gone => Self::Healthy,
+            Input::Good { lasts } => self.after_good(lasts, now),
+            Input::Bad { age, page_after } => {
+                // The problem may have existed for `age` before it was first observed.
+                let since = self.times(now).map_or(now.minus(age), |times| times.since);
+                self.unwell(UnwellTimes { since, good_since: None }, page_after, now)
             }
-        };
-        // `page_after` is how long the subject must be unwell to page, or `None` if this input starts no page.
-        let (since, good_since, page_after) = match input {
-            Input::Gone => return Self::Healthy,
-            Input::Good { lasts: recovery_period } => {
-                // `since` is `None` if the subject was healthy already.
-                let Some(since) = since else { return Self::Healthy };
-                let good_since = good_since.unwrap_or(now);
-                if now.since(good_since) >= recovery_period {
-                    return Self::Healthy;
+            Input::Unknown { page_after } => match self.times(now) {
+                Some(times) => self.unwell(times, page_after, now),
+                // Missing data makes a healthy subject unwell only if the caller wants a page for that.
+                None if page_after.is_some() => {
+                    self.unwell(UnwellTimes { since: now, good_since: None }, page_after, now)
                 }
-                (since, Some(good_since), None)
-            }
-            // The problem may have existed for `age` before it was first observed.
-            Input::Bad { age, page_after } => (since.unwrap_or(now.minus(age)), None, page_after),
-            // Missing data makes a healthy subject unwell only if the caller wants a page for that.
-            Input::Unknown { page_after: None } if since.is_none() => return Self::Healthy,
-            Input::Unknown { page_after } => (since.unwrap_or(now), good_since, page_after),
-        };
+                None => Self::Healthy,
+            },
+        }
+    }
+
+    /// Returns the state after a good input, which is healthy once such inputs have lasted for `recovery_period`.
+    fn after_good(self, recovery_period: Millis, now: UnixMillis) -> Self {
+        let Some(UnwellTimes { since, good_since }) = self.times(now) else { return Self::Healthy };
+        let good_since = good_since.unwrap_or(now);
+        if now.since(good_since) >= recovery_period {
+            return Self::Healthy;
+        }
+        self.unwell(UnwellTimes { since, good_since: Some(good_since) }, None, now)
+    }
+
+    /// Returns the state of a subject that is not healthy. It pages if it did so before, or has been unwell for
+    /// `page_after`.
+    fn unwell(self, times: UnwellTimes, page_after: Option<Millis>, now: UnixMillis) -> Self {
+        let UnwellTimes { since, good_since } = times;
         let is_page_due = page_after.is_some_and(|delay| now.since(since) >= delay);
         if self.is_paging() || is_page_due {
             Self::Paging { since, good_since }
         } else {
             Self::Unwell { since, good_since }
+        }
+    }
+
+    /// Returns the times of a subject that is not healthy. They are capped at `now`, so that a clock that was set
+    /// back does not delay a page or its end.
+    fn times(self, now: UnixMillis) -> Option<UnwellTimes> {
+        match self {
+            Self::Healthy => None,
+            Self::Unwell { since, good_since } | Self::Paging { since, good_since } => {
+                Some(UnwellTimes { since: since.min(now), good_since: good_since.map(|time| time.min(now)) })
+            }
         }
     }
 
@@ -103,6 +121,14 @@ impl Health {
             Self::Unwell { since, .. } | Self::Paging { since, .. } => Some(since),
         }
     }
+}
+
+#[derive(Clone, Copy)]
+struct UnwellTimes {
+    /// The time at which the subject became unwell.
+    since: UnixMillis,
+    /// The start of its current run of good inputs.
+    good_since: Option<UnixMillis>,
 }
 
 #[cfg(test)]

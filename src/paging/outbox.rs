@@ -118,27 +118,34 @@ impl Outbox {
         for page in self.pages.values_mut().filter(|page| page.ended.is_none()) {
             page.members.remove(&incident.key);
         }
+        let Audience::FirstStart(shared_key) = &incident.audience else {
+            return self.open_page(&incident.key, incident, now);
+        };
+        match self.pages.get_mut(shared_key) {
+            // The first such incident opens the shared page.
+            None => self.open_page(shared_key, incident, now),
+            Some(shared) if shared.is_undelivered_new_page() => shared.join(incident),
+            // The incident is late because it was silenced. The shared page may have been acknowledged by
+            // now, which would hide it, so it is treated like any other.
+            Some(_) => self.open_page(
+                &incident.key,
+                &Incident { audience: Audience::Routed, ..incident.clone() },
+                now,
+            ),
+        }
+    }
+
+    /// Opens a page with this `key` for the incident. If the limit on new pages is reached, it adds the incident to
+    /// a summary instead. A test page is exempt from the limit.
+    fn open_page(&mut self, key: &str, incident: &Incident, now: UnixMillis) {
         // Undelivered pages count towards the limit too, so the end of a destination's outage causes no
         // flood.
         let undelivered = self.pages.values().filter(|page| page.is_undelivered_new_page()).count();
-        let mut key = &incident.key;
-        if let Audience::FirstStart(shared_key) = &incident.audience {
-            match self.pages.get_mut(shared_key) {
-                // The first such incident opens the shared page.
-                None => key = shared_key,
-                Some(shared) if shared.is_undelivered_new_page() => return shared.join(incident),
-                // The incident is late because it was silenced. The shared page may have been acknowledged by
-                // now, which would hide it, so it is treated like any other.
-                Some(_) => {
-                    return self.admit(&Incident { audience: Audience::Routed, ..incident.clone() }, now);
-                }
-            }
-        }
         let recently_delivered = self.arrivals.len();
         let is_within_limit = recently_delivered + undelivered < MAX_NEW_PAGES;
         if incident.audience == Audience::Test || is_within_limit {
             let page = Page::for_incident(key, incident, self.pages.get(key), now);
-            self.pages.insert(key.clone(), page);
+            self.pages.insert(key.to_owned(), page);
         } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {
             summary.join(incident);
         } else {

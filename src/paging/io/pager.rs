@@ -186,7 +186,8 @@ impl Pager {
             return Err(SilenceError::InvalidName);
         }
         let known = Vec::from_iter(self.silences().into_iter().map(|silence| silence.name));
-        if duration == Millis::ZERO && known.iter().all(|known| known != name) {
+        let ends_silence = duration == Millis::ZERO;
+        if ends_silence && !known.iter().any(|known| known == name) {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             return Err(SilenceError::NotFound { name: name.to_owned(), known });
         }
@@ -195,20 +196,8 @@ impl Pager {
         }
         let now = steady_clock();
         let until = now.plus(duration);
-        // Changes are numbered, and the delivery task publishes the number of the last one that it has stored.
-        let change_number = {
-            let mut shared = lock(&self.shared);
-            // A silence with the same name is replaced, so it does not count towards the limit.
-            if shared.dispatcher.silences().iter().filter(|known| known.name != name).count() >= MAX_SILENCES
-            {
-                return Err(SilenceError::TooMany);
-            }
-            shared
-                .dispatcher
-                .set_silence(Silence { name: name.to_owned(), until, reason: reason.to_owned() }, now);
-            shared.changes += 1;
-            shared.changes
-        };
+        let silence = Silence { name: name.to_owned(), until, reason: reason.to_owned() };
+        let change_number = lock(&self.shared).set_silence(silence, now)?;
         // Confirm only a silence that would survive a restart.
         let is_stored = self.wait_for(FLUSH_WAIT, |shared| shared.stored_changes >= change_number).await;
         if is_stored { Ok(until) } else { Err(SilenceError::NotStored) }
@@ -272,6 +261,21 @@ impl Pager {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
+    }
+}
+
+impl Shared {
+    /// Adds or replaces a silence, and returns the number of this change. `stored_changes` reaches that number once
+    /// the delivery task has saved it.
+    fn set_silence(&mut self, silence: Silence, now: UnixMillis) -> Result<u64, SilenceError> {
+        // A silence with the same name is replaced, so it does not count towards the limit.
+        let others = self.dispatcher.silences().iter().filter(|known| known.name != silence.name).count();
+        if others >= MAX_SILENCES {
+            return Err(SilenceError::TooMany);
+        }
+        self.dispatcher.set_silence(silence, now);
+        self.changes += 1;
+        Ok(self.changes)
     }
 }
 

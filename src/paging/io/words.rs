@@ -180,18 +180,14 @@ impl Text {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
             self.push_plain(&format!("The last of them ended at {}.", format_date(ended)));
-        } else if page.is_first_start()
-            && let [only] = members[..]
-        {
-            // A single incident is described in full, so it is not listed again below.
-            self.describe_page(page, &only.message, omits_error_text, now);
-            members.clear();
         } else if page.is_first_start() {
-            let open = members.iter().filter(|member| member.ending.is_none());
-            let things = list_things(open.map(|member| &member.message));
-            self.headline = clip(&format!("{things}: already broken when quorate started"));
-            let advice = "`quorate status` has the cause and the next step for each.";
-            self.push_line("Needs a person now", ". This page ends with the last of them. ", advice);
+            if let [only] = members[..] {
+                // A single incident is described in full, so it is not listed again below.
+                self.describe_page(page, &only.message, omits_error_text, now);
+                members.clear();
+            } else {
+                self.describe_first_start(&members);
+            }
         } else if let Some(Member { message: newest, .. }) = members.first() {
             // A summary of a flood describes its newest incident in full, and lists the others.
             self.describe_page(page, newest, omits_error_text, now);
@@ -204,6 +200,19 @@ impl Text {
             self.push_with_advice(why, " `quorate status` lists them all.");
         }
         self.list_members(&members);
+        self.list_warnings(page);
+    }
+
+    /// Writes the headline and the advice for several incidents that were broken at the first start.
+    fn describe_first_start(&mut self, members: &[&Member]) {
+        let open = members.iter().filter(|member| member.ending.is_none());
+        let things = list_things(open.map(|member| &member.message));
+        self.headline = clip(&format!("{things}: already broken when quorate started"));
+        let advice = "`quorate status` has the cause and the next step for each.";
+        self.push_line("Needs a person now", ". This page ends with the last of them. ", advice);
+    }
+
+    fn list_warnings(&mut self, page: &Page) {
         if !page.warnings.is_empty() {
             self.push_plain("These are only warnings:");
             page.warnings.iter().take(MAX_LISTED).for_each(|warning| self.push_item(warning));

@@ -198,10 +198,7 @@ impl Page {
                 // have closed the page since the backup, so send it again.
                 self.delivery = None;
             }
-            // A changed action is no news in a chat, which gets separate messages about plans.
-            let is_news = incident.message.title != member.message.title
-                || incident.message.related.len() > member.message.related.len()
-                || (channel != Channel::Chat && incident.message.action != member.message.action);
+            let is_news = member.is_outdated_by(incident, channel);
             if is_news {
                 self.revision += 1;
             }
@@ -210,15 +207,20 @@ impl Page {
             member.message.clone_from(&incident.message);
         }
         if self.ended.is_none() && self.open_keys().next().is_none() {
-            self.ended = Some(now);
-            self.revision += 1;
-            // The end is a different request, so it need not wait after a rejection.
-            self.was_rejected = false;
-            if channel == Channel::Alertmanager {
-                self.repeats = ALERTMANAGER_END_REPEATS;
-            }
+            self.end(channel, now);
         }
         has_changed
+    }
+
+    /// Marks the page as ended, which the destination must receive.
+    fn end(&mut self, channel: Channel, now: UnixMillis) {
+        self.ended = Some(now);
+        self.revision += 1;
+        // The end is a different request, so it need not wait after a rejection.
+        self.was_rejected = false;
+        if channel == Channel::Alertmanager {
+            self.repeats = ALERTMANAGER_END_REPEATS;
+        }
     }
 
     /// Returns whether the destination should be sent this page now: as a new page, a change or a repeat.
@@ -282,5 +284,16 @@ impl Page {
 
     pub(super) fn is_done(&self) -> bool {
         self.ended.is_some() && self.is_current() && self.repeats == 0
+    }
+}
+
+impl Member {
+    /// Returns whether `incident` has changed enough to be sent again: it has another title or action, or more
+    /// related problems.
+    fn is_outdated_by(&self, incident: &Incident, channel: Channel) -> bool {
+        let new = &incident.message;
+        // A changed action is no news in a chat, which gets separate messages about plans.
+        let has_new_action = channel != Channel::Chat && new.action != self.message.action;
+        new.title != self.message.title || new.related.len() > self.message.related.len() || has_new_action
     }
 }

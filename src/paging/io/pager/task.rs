@@ -113,41 +113,27 @@ impl DeliveryTask {
             let failing_destinations = self.lasting_failures(&shared);
             let assessment_age = shared.assessed.elapsed();
             // The heartbeat stops if a page could be missed, so that an external monitor notices.
-            if shared.assessment.is_working
-                && assessment_age < HEARTBEAT_INTERVAL
-                && failing_destinations.is_empty()
-            {
+            let is_assessing = shared.assessment.is_working && assessment_age < HEARTBEAT_INTERVAL;
+            if is_assessing && failing_destinations.is_empty() {
                 self.call_heartbeat();
             }
             let assessed_at = now.minus(Millis::from_secs(assessment_age.as_secs()));
             let hung = (assessment_age > MAX_ASSESSMENT_AGE)
                 .then(|| own_incidents::hung_sender(&self.sender, assessed_at));
-            let Shared { dispatcher, assessment, test, exit, unsaved, changes, stored_changes, .. } =
-                &mut *shared;
-            test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
-            let endings = std::mem::take(&mut assessment.endings);
-            let ending = |key: &str| match endings.get(key) {
-                Some(ending) => *ending,
-                // The sender gives no reasons for delivery's own pages, which end only by recovery.
-                None if own_incidents::is_own(key) => Ending::Recovered,
-                None => Ending::Removed,
-            };
-            // Besides a test page, these report a hung process, an exit with an error, and an unsaved state file.
-            let own_incidents = [hung.as_ref(), test.as_ref(), exit.as_ref(), unsaved.as_ref()];
-            let open = assessment
-                .incidents
-                .iter()
-                .chain(&failing_destinations)
-                .chain(own_incidents.into_iter().flatten());
-            let has_delivery_changed = dispatcher.update(open, ending, now);
+            let has_delivery_changed = shared.dispatch(&failing_destinations, hung.as_ref(), now);
             // `changes` numbers the versions of the state, and `stored_changes` is the version on disk.
-            if has_delivery_changed || assessment.state.is_some() {
-                *changes += 1;
+            if has_delivery_changed || shared.assessment.state.is_some() {
+                shared.changes += 1;
             }
-            if changes == stored_changes {
+            if shared.changes == shared.stored_changes {
                 return;
             }
-            (*changes, assessment.state.take(), dispatcher.state().clone(), exit.clone())
+            (
+                shared.changes,
+                shared.assessment.state.take(),
+                shared.dispatcher.state().clone(),
+                shared.exit.clone(),
+            )
         };
         let is_saved = self.file.save(sender_state, delivery_state, exit).await;
         self.record_save(is_saved, changes, now);
@@ -235,5 +221,34 @@ impl DeliveryTask {
                 tracing::warn!(target: LOG_TARGET, error, "cannot call the heartbeat URL");
             }
         });
+    }
+}
+
+impl Shared {
+    /// Passes all open incidents to the dispatcher, and returns whether its state must be stored. `hung` is the
+    /// incident for a process that has stopped assessing.
+    fn dispatch(
+        &mut self,
+        failing_destinations: &[Incident],
+        hung: Option<&Incident>,
+        now: UnixMillis,
+    ) -> bool {
+        let Self { dispatcher, assessment, test, exit, unsaved, .. } = self;
+        test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
+        let endings = std::mem::take(&mut assessment.endings);
+        let ending = |key: &str| match endings.get(key) {
+            Some(ending) => *ending,
+            // The sender gives no reasons for delivery's own pages, which end only by recovery.
+            None if own_incidents::is_own(key) => Ending::Recovered,
+            None => Ending::Removed,
+        };
+        // Besides a test page, these report a hung process, an exit with an error, and an unsaved state file.
+        let own_incidents = [hung, test.as_ref(), exit.as_ref(), unsaved.as_ref()];
+        let open = assessment
+            .incidents
+            .iter()
+            .chain(failing_destinations)
+            .chain(own_incidents.into_iter().flatten());
+        dispatcher.update(open, ending, now)
     }
 }
