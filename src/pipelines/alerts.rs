@@ -51,18 +51,28 @@ impl Alerts {
         }
         if verdict.status != Status::Warning {
             self.phase = Phase::Well;
-        } else if was_paging || self.phase == Phase::Notified {
-            // An earlier page or warning has already reported this problem.
-            self.phase = Phase::Notified;
-        } else if self.last_warning.is_some_and(|sent| now < sent.plus(DAY)) {
-            // At most one warning is sent in 24 hours.
-            self.phase = Phase::HeldBack;
-        } else {
-            self.phase = Phase::Notified;
-            self.last_warning = Some(now);
-            return Some(Notice::Warning);
+            return was_paging.then_some(Notice::PageEnded);
         }
-        was_paging.then_some(Notice::PageEnded)
+        if was_paging {
+            // The page has already reported this problem, so no warning follows it.
+            self.phase = Phase::Notified;
+            return Some(Notice::PageEnded);
+        }
+        self.warn(now)
+    }
+
+    /// Returns a warning, unless this problem has had one, or another was sent in the last 24 hours.
+    fn warn(&mut self, now: UnixMillis) -> Option<Notice> {
+        if self.phase == Phase::Notified {
+            return None;
+        }
+        if self.last_warning.is_some_and(|sent| now < sent.plus(DAY)) {
+            self.phase = Phase::HeldBack;
+            return None;
+        }
+        self.phase = Phase::Notified;
+        self.last_warning = Some(now);
+        Some(Notice::Warning)
     }
 
     /// Returns `Some` while a run that is overdue or past its deadline keeps a page open. The value is the

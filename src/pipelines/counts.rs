@@ -10,13 +10,7 @@ const GAP_WINDOW: usize = 20;
 /// run is a new attempt only if it was due after the previous attempt ended, so a fix could have helped it.
 #[must_use]
 pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
-    // A backfill of a day before the newest success is no repair: it does not test the days that fail.
-    let newest_success = pipeline.runs.automatic_successes().next_back().map(|run| run.due);
-    let is_not_backfill = |run: &Run| newest_success.is_none_or(|due| run.due >= due);
-    let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && is_not_backfill(run));
-    let manual_successes = manual.filter_map(Run::succeeded_at);
-    let resumes = pipeline.pauses.iter().filter_map(|pause| pause.during.end);
-    let last_repair = manual_successes.chain(resumes).max().unwrap_or_default();
+    let last_repair = last_repair(pipeline).unwrap_or_default();
 
     let since_success = pipeline.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
     let newest_first = Vec::from_iter(since_success);
@@ -37,6 +31,17 @@ pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     let is_catching_up =
         newest_first.iter().any(|run| run.state == RunState::Open && run.due < last_attempt_end);
     if is_catching_up { 0 } else { attempts }
+}
+
+/// Returns the time of the latest manual success or resume.
+fn last_repair(pipeline: &Pipeline) -> Option<UnixMillis> {
+    // A backfill of a day before the newest success is no repair: it does not test the days that fail.
+    let newest_success = pipeline.runs.automatic_successes().next_back().map(|run| run.due);
+    let is_not_backfill = |run: &Run| newest_success.is_none_or(|due| run.due >= due);
+    let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && is_not_backfill(run));
+    let manual_successes = manual.filter_map(Run::succeeded_at);
+    let resumes = pipeline.pauses.iter().filter_map(|pause| pause.during.end);
+    manual_successes.chain(resumes).max()
 }
 
 /// Counts the recent failed runs that were due after a time, if the newest run has succeeded.

@@ -103,15 +103,7 @@ impl<'a> Ledger<'a> {
     /// Summarizes the owed runs, which are the automatic ones since the newest success, including one that is
     /// due and was never created. Returns `None` if none is owed.
     pub(crate) fn debt(&self) -> Option<Debt> {
-        let uncreated_due = self.first_uncreated_run().filter(|due| *due <= self.now);
-        // The oldest is the first recorded run or the uncreated one, whichever was due first. `oldest_run`
-        // is `None` if the engine never created it.
-        let (oldest_due, oldest_run) = match self.owed.first() {
-            Some(run) if uncreated_due.is_none_or(|due| run.due <= due) => {
-                (run.due, (run.state != RunState::Missed).then_some(run))
-            }
-            Some(_) | None => (uncreated_due?, None),
-        };
+        let (oldest_due, oldest_run) = self.oldest_owed()?;
         let created = self.owed.iter().filter(|run| run.state != RunState::Missed);
         // Only a missed run waits from its due time. Others wait from their queueing, because a catch-up
         // creates runs long after they were due.
@@ -127,6 +119,18 @@ impl<'a> Ledger<'a> {
             first_failure: failures.clone().filter_map(|run| run.failed_at()).min(),
             newest_failed_run: failures.clone().next_back().map(|run| run.id.clone()),
         })
+    }
+
+    /// Returns the due time of the oldest owed run, with the run itself unless the engine never created it.
+    fn oldest_owed(&self) -> Option<(UnixMillis, Option<&Run>)> {
+        let uncreated_due = self.first_uncreated_run().filter(|due| *due <= self.now);
+        match self.owed.first() {
+            Some(run) if uncreated_due.is_none_or(|due| run.due <= due) => {
+                let was_created = run.state != RunState::Missed;
+                Some((run.due, was_created.then_some(run)))
+            }
+            Some(_) | None => Some((uncreated_due?, None)),
+        }
     }
 }
 

@@ -53,6 +53,7 @@ impl Pipeline {
         let latest_success = self.runs.iter().filter_map(Run::succeeded_at).max();
         let oldest_needed_success =
             self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
+        // Keep enough automatic runs for both the needed successes and learning the period.
         let keep_automatic_from =
             oldest_needed_success.and_then(|success| Some(success.min(self.oldest_due_for_period()?)));
         let keep_manual_from = self.oldest_due_for_failure_limit();
@@ -64,17 +65,14 @@ impl Pipeline {
             // A bound of `None` means that there are too few runs to drop any.
             let keep_from = if run.is_automatic() { keep_automatic_from } else { keep_manual_from };
             let is_recent = keep_from.is_none_or(|from| run.due >= from);
-            let is_repair_or_latest_success =
-                run.succeeded_at().is_some_and(|end| repair == Some(end) || latest_success == Some(end));
-            // If an open run succeeds, a later manual success can become the repair.
-            let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
+            let is_needed_success = run.succeeded_at().is_some_and(|end| {
+                // If an open run succeeds, a later manual success can become the repair.
+                let can_become_repair = oldest_open.is_some_and(|due| due <= run.due);
+                repair == Some(end) || latest_success == Some(end) || can_become_repair
+            });
             // Without a success or an automatic run, time is counted from the oldest run.
             let is_first_sign_of_life = Some(run.due) == first_due && oldest_needed_success.is_none();
-            is_recent
-                || is_repair_or_latest_success
-                || can_repair
-                || is_first_sign_of_life
-                || run.state == RunState::Open
+            is_recent || is_needed_success || is_first_sign_of_life || run.state == RunState::Open
         });
     }
 

@@ -5,7 +5,9 @@
 
 use serde::Serialize;
 
-use crate::{Alerts, Notice, Pipeline, Reason, Run, RunState, Runs, Settings, Status, Trigger, judge};
+use crate::{
+    Alerts, Notice, Pipeline, Reason, Run, RunState, Runs, Settings, Status, Trigger, Verdict, judge,
+};
 use quorate_types::UnixMillis;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -48,13 +50,7 @@ pub fn replay(
         // Judging at every failure of a long incident would take quadratic time.
         let may_end_page = has_succeeded || pause_starts_and_ends.contains(&time);
         if !awaits_recovery || may_end_page || time == now {
-            // Assume that each scheduled run was created on time: the records do not show why one was late.
-            let next_scheduled = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
-            past.next_due = next_scheduled.copied().or(pipeline.next_due);
-            // The records do not show when a load error began, so it counts only at the present.
-            past.has_load_error = pipeline.has_load_error && time == now;
-            let outages = [];
-            let verdict = judge(&past, settings, &outages, time);
+            let verdict = judge_past(&mut past, pipeline, &scheduled_dues, settings, time, now);
             let reason = verdict.problems.first().map(|problem| problem.reason);
             if let Some(notice) = alerts.update(&verdict, time) {
                 sent.push(SentNotice { at: time, notice, reason });
@@ -72,6 +68,25 @@ pub fn replay(
         let events = events.into_iter().flatten().chain(pause_starts_and_ends.iter().copied());
         time = events.filter(|at| *at > time).min().map_or(now, |next| next.min(now));
     }
+}
+
+/// Judges the records `past` at `time`, after filling in what they do not show from the `present` records, which are
+/// those at `now`. `scheduled_dues` has the sorted due times of all scheduled runs.
+fn judge_past(
+    past: &mut Pipeline,
+    present: &Pipeline,
+    scheduled_dues: &[UnixMillis],
+    settings: &Settings,
+    time: UnixMillis,
+    now: UnixMillis,
+) -> Verdict {
+    // Assume that each scheduled run was created on time: the records do not show why one was late.
+    let next_scheduled = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
+    past.next_due = next_scheduled.copied().or(present.next_due);
+    // The records do not show when a load error began, so it counts only at the present.
+    past.has_load_error = present.has_load_error && time == now;
+    let outages = [];
+    judge(past, settings, &outages, time)
 }
 
 /// Returns each state that the runs have had, in order of time.
