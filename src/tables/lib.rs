@@ -267,37 +267,38 @@ fn column_names(record: &text::CsvRecord) -> Vec<String> {
     names
 }
 
-/// Finds a header that contains every wanted column (TABLE-H1).
+/// Finds the first row that names a time column and every `wanted` column (TABLE-H1). Tries each of the `separators`
+/// in turn, and returns the one that works with the header.
 fn find_header_with_columns(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, CsvHeader)> {
     if wanted.is_empty() {
-        return None; // A title that mentions a time column would match too.
+        // With nothing to look for, even a title that mentions a time column would pass as the header.
+        return None;
     }
-    for &separator in separators {
-        for (record, row_number) in CsvRecords::new(text, separator).take(MAX_TITLE_ROWS).zip(1..) {
-            if let Some(header) = CsvHeader::from_record(&record, row_number)
-                && wanted.iter().all(|name| header.column_index(name).is_some())
-            {
-                return Some((separator, header));
-            }
-        }
-    }
-    None
+    let has_wanted_columns =
+        |header: &CsvHeader| wanted.iter().all(|name| header.column_index(name).is_some());
+    separators.iter().find_map(|&separator| {
+        let header = header_candidates(text, separator).find(has_wanted_columns)?;
+        Some((separator, header))
+    })
 }
 
-/// Finds a header that is followed by a row with a time (TABLE-H1).
+/// Returns each row near the top that names a time column, interpreted as a header. A title may precede the header.
+fn header_candidates(text: &str, separator: u8) -> impl Iterator<Item = CsvHeader> {
+    let rows = CsvRecords::new(text, separator).take(MAX_TITLE_ROWS);
+    rows.enumerate().filter_map(|(index, record)| CsvHeader::from_record(&record, index + 1))
+}
+
+/// Finds the first row that names a time column, and has a time below it in that column (TABLE-H1). Tries each of
+/// the `separators` in turn, and returns the one that works with the header.
 fn find_header_above_time(text: &str, separators: &[u8]) -> Option<(u8, CsvHeader)> {
-    for &separator in separators {
-        let rows = CsvRecords::new(text, separator).take(MAX_TITLE_ROWS).zip(1..);
-        let rows_below = CsvRecords::new(text, separator).skip(1);
-        for ((record, row_number), below) in rows.zip(rows_below) {
-            if let Some(header) = CsvHeader::from_record(&record, row_number)
-                && time::is_time(&header.time_text(&below.cells))
-            {
-                return Some((separator, header));
-            }
-        }
-    }
-    None
+    separators.iter().find_map(|&separator| {
+        let is_above_time = |header: &CsvHeader| {
+            let first_data_row = CsvRecords::new(text, separator).nth(header.rows);
+            first_data_row.is_some_and(|row| time::is_time(&header.time_text(&row.cells)))
+        };
+        let header = header_candidates(text, separator).find(is_above_time)?;
+        Some((separator, header))
+    })
 }
 
 /// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3). `unnamed`

@@ -33,11 +33,7 @@ pub(crate) fn is_missing(text: &str) -> bool {
 /// that [`str::parse`] accepts. A number such as `1,990` is returned as ambiguous, with both meanings.
 /// Returns `None` if the text is not a number.
 pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
-    const UNICODE_MINUS: char = '\u{2212}';
-    let (sign, unsigned) = match text.strip_prefix(['-', UNICODE_MINUS]) {
-        Some(unsigned) => ("-", unsigned),
-        None => ("", text.strip_prefix('+').unwrap_or(text)),
-    };
+    let (sign, unsigned) = split_sign(text);
     let (number, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
 
     if !is_valid_exponent(exponent) || !number.bytes().any(|byte| byte.is_ascii_digit()) {
@@ -62,14 +58,27 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
     if !is_fraction_valid {
         return None;
     }
-    // `1,990` may be an integer with grouping, but `0,990` and `1234,990` cannot.
-    let may_be_thousands = fraction.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0');
-    if may_be_thousands && exponent.is_empty() {
+    if exponent.is_empty() && may_be_thousands(whole, fraction) {
         let whole = format!("{sign}{digits}{fraction}");
         let fraction = format!("{sign}{digits}.{fraction}");
         return Some(ParsedNumber::Ambiguous { mark, whole, fraction });
     }
     unambiguous(format!("{digits}.{fraction}"), Some(mark))
+}
+
+/// Splits a number into its sign, which is `-` or empty, and the rest.
+fn split_sign(text: &str) -> (&'static str, &str) {
+    const UNICODE_MINUS: char = '\u{2212}';
+    match text.strip_prefix(['-', UNICODE_MINUS]) {
+        Some(unsigned) => ("-", unsigned),
+        None => ("", text.strip_prefix('+').unwrap_or(text)),
+    }
+}
+
+/// Returns whether the mark between these digits may separate thousands. It may in `1,990`, but not in `0,990` or
+/// `1234,990`.
+fn may_be_thousands(before_mark: &str, after_mark: &str) -> bool {
+    after_mark.len() == 3 && (1..=3).contains(&before_mark.len()) && !before_mark.starts_with('0')
 }
 
 /// Returns whether the text is empty, or an `e` or `E` followed by an optional sign and digits.
