@@ -1,6 +1,10 @@
-"""Plays an incident on a real cluster, and saves screenshots of the console into the given directory."""
+"""Plays an incident on a real cluster, and saves screenshots of the console into the given directory.
+
+It then runs pipelines_screenshot.py, which needs Postgres and PyPI, and takes six minutes.
+"""
 
 import random
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -51,3 +55,5 @@ def main(directory):
 
 if __name__ == "__main__":
     main(Path(sys.argv[1]))
+    script = Path(__file__).with_name("pipelines_screenshot.py")
+    subprocess.run([sys.executable, "-B", script, sys.argv[1]], check=True)
