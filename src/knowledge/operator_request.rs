@@ -5,6 +5,7 @@
 //! [`VerifiedOperatorRequest`] has exactly one signature, from the operator that it names.
 
 pub mod policy_list;
+mod signer;
 pub mod source_owners;
 pub mod target_list;
 pub mod times_change;
@@ -19,7 +20,10 @@ use std::{
 use crate::{
     conduct::Motion,
     operator_request::{
-        policy_list::PolicyList, source_owners::SourceChange, target_list::TargetChange,
+        policy_list::PolicyList,
+        signer::{NonOperatorSigner, is_suspension, verify_single_signature},
+        source_owners::SourceChange,
+        target_list::TargetChange,
         times_change::TimingChange,
     },
     proposal::{ProposalAction, check_reason},
@@ -32,8 +36,8 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_types::{
-    Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, PublicKey, SecretKey, Signature, TargetId,
-    UnixMillis, encode_pae, format_duration, from_strict_json,
+    Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, SecretKey, Signature, TargetId, UnixMillis,
+    encode_pae, format_duration, from_strict_json,
 };
 
 /// The DSSE payload type of an operator request.
@@ -452,55 +456,20 @@ impl VerifiedOperatorRequest {
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
         let body = envelope.unverified_body();
-        let is_suspension =
-            |request: &OperatorRequest| matches!(request.request, OperatorAction::Suspend { .. });
-        let first_key = envelope.signatures().first().map(|(key, _)| *key);
-
-        // FOLD-O22: an owner's key is accepted only for a suspension.
-        let mut owner = first_key.and_then(|key| operators.find_owner(key));
-        let may_be_owner =
-            || rules.authenticates_by_key() && parse(body).is_ok_and(|request| is_suspension(&request));
-        if owner.is_some() && !may_be_owner() {
-            owner = None;
-        }
-
-        // Any other key that is not an operator's may be a proposer's.
-        let proposer = match first_key {
-            Some(key) if owner.is_none() && operators.find_by_key(key).is_none() => {
-                proposer_as_signer(governance, key)
-            }
-            Some(_) | None => None,
-        };
-        let extra_key = owner.map(|(_, key)| key).or(proposer.as_ref().map(|proposer| &proposer.key));
+        let non_operator = NonOperatorSigner::find(rules, &envelope, operators, governance);
+        let extra_key = non_operator.as_ref().map(|signer| &signer.as_operator.key);
         let keys = operators.iter().map(|(_, operator)| &operator.key).chain(extra_key);
-
-        // Since rules 3, the signature may cover the body's digest, for signers that limit a message's size.
-        let threshold = 1;
-        let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
-            let of_digest =
-                Envelope::new(REQUEST_BY_DIGEST_TYPE, digest_text(body), envelope.signatures().to_vec());
-            of_digest.verify(REQUEST_BY_DIGEST_TYPE, keys, threshold)? // FOLD-O25
-        } else {
-            envelope.verify(OPERATOR_REQUEST_TYPE, keys, threshold)?
-        };
-        let [signer] = signed.signers.as_slice() else {
-            return Err(OperatorRequestError::Signatures(signed.signers.len()));
+        let signer = verify_single_signature(rules, &envelope, keys)?;
+        let is_from_proposer = non_operator.as_ref().is_some_and(|signer| signer.is_proposer);
+        let operator = match non_operator {
+            Some(signer) => signer.as_operator,
+            None => operators.find_by_key(signer).ok_or(EnvelopeError::UnknownKey(signer))?.clone(),
         };
 
-        // The result describes the signer as an operator, even if it is an owner or a proposer.
-        let operator = match owner {
-            Some((name, key)) => Operator { name: "the owner".to_owned(), key: *key, owner: name.to_owned() },
-            None => proposer
-                .as_ref()
-                .or(operators.find_by_key(*signer))
-                .ok_or(EnvelopeError::UnknownKey(*signer))?
-                .clone(),
-        };
         let request = parse(body)?;
-        let is_from_proposer = proposer.is_some();
-        if is_from_proposer
-            && !matches!(request.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
-        {
+        let is_submission =
+            matches!(request.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) });
+        if is_from_proposer && !is_submission {
             return Err(OperatorRequestError::NotAProposal); // FOLD-Q1
         }
         if request.cluster != cluster {
@@ -541,16 +510,6 @@ impl VerifiedOperatorRequest {
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
-}
-
-fn proposer_as_signer(governance: &Governance, key: KeyId) -> Option<Operator> {
-    let (name, proposer) = governance.proposer_by_key(key)?;
-    let owner = proposer.owner.clone().unwrap_or_else(|| "no owner".to_owned());
-    Some(Operator {
-        name: format!("proposer {name}"),
-        key: PublicKey::from_bytes(proposer.ed25519.as_bytes()).ok()?,
-        owner,
-    })
 }
 
 fn digest_text(body: &[u8]) -> Vec<u8> {

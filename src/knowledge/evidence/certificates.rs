@@ -126,18 +126,8 @@ impl DecodedQuorumCertificate {
     /// signatures.
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, height, block, signatures } = self;
-        // The certificate of view zero has no signatures. It is valid only if it names the genesis block.
         if *view == View::ZERO {
-            let epoch_identity = ("quorate genesis", committee.cluster(), committee.epoch());
-            let (genesis_height, genesis_block) = match committee.origin() {
-                Some(origin) => (origin.start_height(), Digest::of_value(&(epoch_identity, origin))),
-                // The genesis block of a later epoch cannot be derived from its root alone, so accept any
-                // block rather than accuse the proposer.
-                None if committee.epoch() > Epoch::new(1) => (*height, *block),
-                None => (Height::ZERO, Digest::of_value(&epoch_identity)),
-            };
-            let is_genesis = *height == genesis_height && *block == genesis_block && signatures.is_empty();
-            return is_genesis.then(BTreeSet::new);
+            return self.is_genesis_certificate(committee).then(BTreeSet::new);
         }
         let bytes = consensus_statement(committee, StatementKind::Vote, &(view, height, block));
         let to_claimed = |(signer, signature): &(ReplicaIndex, Signature)| {
@@ -146,6 +136,20 @@ impl DecodedQuorumCertificate {
         };
         is_quorum(committee, signatures.iter().map(|(signer, _)| *signer))
             .then(|| signatures.iter().map(to_claimed).collect())
+    }
+
+    /// Returns whether this is a valid certificate of view zero, which names the genesis block and has no signatures.
+    fn is_genesis_certificate(&self, committee: &Committee) -> bool {
+        let Self { height, block, signatures, .. } = self;
+        let epoch_identity = ("quorate genesis", committee.cluster(), committee.epoch());
+        let (genesis_height, genesis_block) = match committee.origin() {
+            Some(origin) => (origin.start_height(), Digest::of_value(&(epoch_identity, origin))),
+            // The genesis block of a later epoch cannot be derived from its root alone, so accept any
+            // block rather than accuse the proposer.
+            None if committee.epoch() > Epoch::new(1) => (*height, *block),
+            None => (Height::ZERO, Digest::of_value(&epoch_identity)),
+        };
+        *height == genesis_height && *block == genesis_block && signatures.is_empty()
     }
 }
 

@@ -162,8 +162,17 @@ pub(super) fn classify_statement(
     if statement.domain != committee.domain(protocol) {
         return Err(EvidenceError::Elsewhere);
     }
-    let body = statement.body;
-    let slot = match statement.kind {
+
+    Ok((kind, decode_slot(statement.kind, statement.body, offender)?))
+}
+
+/// Decodes the body of a statement by `offender`, and returns what it was signed for.
+fn decode_slot(
+    kind: StatementKind,
+    body: &[u8],
+    offender: ReplicaIndex,
+) -> Result<StatementSlot, EvidenceError> {
+    let slot = match kind {
         StatementKind::Vote => StatementSlot::View(decode_body::<VoteStatementBody>(body)?.view),
         StatementKind::Prepare | StatementKind::Commit => {
             let VoteStatementBody { view, height, .. } = decode_body(body)?;
@@ -189,7 +198,7 @@ pub(super) fn classify_statement(
         }
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
-    Ok((kind, slot))
+    Ok(slot)
 }
 
 const fn is_pbft_only(kind: StatementKind) -> bool {

@@ -66,6 +66,7 @@ use crate::{
     windows::snapshot::{AdviceRecord, Finality, IndicatorObservation, TrackRecord},
 };
 use quorate_documents::{
+    finding::Interval,
     genesis::Genesis,
     plan::{DesiredState, Plan, PlanReason},
     policy::{
@@ -250,52 +251,60 @@ pub(super) fn compare_symptom(
         Finality::Confirmed => closed.readings.get(index),
         Finality::Unconfirmed => None,
     };
-    let baseline_end = baseline.last().map(|last| last.window.end_time(genesis.parameters.window));
-    if let (Condition::Threshold { .. }, Some(IndicatorReading::Held { since, .. })) =
-        (&policy.condition, reading)
-        && baseline_end.is_some_and(|baseline_end| *since <= baseline_end)
-    {
-        // No sample has arrived since the baseline, and a held value does not show the effect.
-        return PlanEffect::Inconclusive;
+    let Some(reading) = reading else { return PlanEffect::Inconclusive };
+    let window_length = genesis.parameters.window;
+    match &policy.condition {
+Condition::Expression { expression, .. } => {
+evaluate_expression_effect(expression, &genesis.readings_for_policy(index, &closed.readings))
+}
+Condition::Threshold { side, leave, .. } => {
+let baseline_end = baseline.last().map(|last| last.window.end_time(window_length));
+let Some(value) = value_sampled_after(reading, baseline_end) else { return PlanEffect::Inconclusive };
+let now = IndicatorObservation { window: closed.window, value };
+evaluate_threshold_effect(*side, *leave, now, baseline)
+}
+Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals } => {
+evaluate_silence_effect(reading, closed.window.end_time(window_length), *after_milli_intervals)
+}
+// Only a later run can end a series of failures, and none may be due.
+Condition::Failing(_)
+// A conservation check has no action.
+| Condition::Conservation { .. }
+// A recommendation has no threshold to return to. Added workers are judged by their gain (FOLD-E12).
+| Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
+// A detector's baseline adapts to the observed values, so there is no fixed reference.
+| Condition::Detection { .. } => PlanEffect::Inconclusive,
+}
+}
+
+/// Returns the reading's value, unless it is only held from a sample that is no newer than `baseline_end`. Such
+/// a value cannot show a plan's effect.
+fn value_sampled_after(reading: &IndicatorReading, baseline_end: Option<UnixMillis>) -> Option<Interval> {
+    match *reading {
+        IndicatorReading::Fresh(value) => Some(value),
+        IndicatorReading::Held { value, since } => {
+            baseline_end.is_none_or(|end| since > end).then_some(value)
+        }
+        IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => None,
     }
-    match (&policy.condition, reading) {
-        (Condition::Expression { expression, .. }, Some(_)) => {
-            evaluate_expression_effect(expression, &genesis.readings_for_policy(index, &closed.readings))
+}
+
+/// Returns the effect of a plan that responded to a silent series: better if samples have returned, and worse if
+/// the silence still exceeds the policy's limit at `now`.
+fn evaluate_silence_effect(
+    reading: &IndicatorReading,
+    now: UnixMillis,
+    after_milli_intervals: u32,
+) -> PlanEffect {
+    match reading {
+        IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => PlanEffect::Better,
+        IndicatorReading::NoSamples { .. }
+            if reading.detect_absence(now, after_milli_intervals).is_some() =>
+        {
+            PlanEffect::Worse
         }
-        (
-            Condition::Threshold { side, leave, .. },
-            Some(IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }),
-        ) => {
-            let now = IndicatorObservation { window: closed.window, value: *value };
-            evaluate_threshold_effect(*side, *leave, now, baseline)
-        }
-        (
-            Condition::Absence { .. } | Condition::Inactivity { .. },
-            Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. }),
-        ) => PlanEffect::Better,
-        (
-            Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals },
-            Some(reading @ IndicatorReading::NoSamples { .. }),
-        ) => {
-            let close = closed.window.end_time(genesis.parameters.window);
-            // After windows without observations, the next sample may not be due yet.
-            let absent = reading.detect_absence(close, *after_milli_intervals).is_some();
-            if absent { PlanEffect::Worse } else { PlanEffect::Inconclusive }
-        }
-        (Condition::Threshold { .. }, Some(IndicatorReading::NoSamples { .. }))
-        | (
-            Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
-            Some(IndicatorReading::Unknown) | None,
-        )
-        | (Condition::Expression { .. }, None)
-        // Only a later run can end a series of failures, and none may be due.
-        | (Condition::Failing(_), _)
-        // A conservation check has no action.
-        | (Condition::Conservation { .. }, _)
-        // A recommendation has no threshold to return to. Added workers are judged by their gain (FOLD-E12).
-        | (Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }, _)
-        // A detector's baseline adapts to the observed values, so there is no fixed reference.
-        | (Condition::Detection { .. }, _) => PlanEffect::Inconclusive,
+        // After windows without observations, the next sample may not be due yet.
+        IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => PlanEffect::Inconclusive,
     }
 }
 

@@ -159,12 +159,7 @@ impl Inventory {
         if stored.error.is_none() {
             // A member's time as missing continues only from a recent list without an error.
             let earlier = earlier.filter(|earlier| earlier.is_live(now) && earlier.error.is_none());
-            let is_member =
-                |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(pattern.name());
-            for id in list.missing.into_iter().filter(is_member) {
-                let since = earlier.and_then(|earlier| earlier.missing.get(&id)).copied();
-                stored.missing.insert(id, since.unwrap_or(now));
-            }
+            stored.missing = missing_members_since(list.missing, earlier, pattern, genesis, now);
             inventory.last_missing = stored.missing.keys().cloned().collect();
             stored.skipped = list.skipped;
             let capacity = (pattern.max_members as usize).saturating_sub(member_count);
@@ -283,6 +278,24 @@ impl Inventory {
                 && known.retired.len() <= MAX_REMEMBERED
         })
     }
+}
+
+/// Returns the pattern's members among `missing`, each with the time since which it is missing: the time in the
+/// `earlier` list, or else `now`.
+fn missing_members_since(
+    missing: BTreeSet<TargetId>,
+    earlier: Option<&AgentList>,
+    pattern: &Pattern,
+    genesis: &Genesis,
+    now: UnixMillis,
+) -> BTreeMap<TargetId, UnixMillis> {
+    let is_member = |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(pattern.name());
+    let mut members = BTreeMap::new();
+    for id in missing.into_iter().filter(is_member) {
+        let since = earlier.and_then(|earlier| earlier.missing.get(&id)).copied();
+        members.insert(id, since.unwrap_or(now));
+    }
+    members
 }
 
 impl PatternInventory {

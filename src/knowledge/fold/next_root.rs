@@ -88,14 +88,7 @@ pub fn verify_next_root(
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
 
-    // The rules version never decreases, and this program must support it.
-    let least = genesis.rules;
-    let asked = next.root().rules.unwrap_or_default();
-    let rules = Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
-        asked,
-        least: least.number(),
-        newest: Rules::NEWEST.number(),
-    })?;
+    let rules = check_next_rules(next.root(), genesis.rules)?;
     let conflicts_with_configuration = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
     let next_genesis = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
     if !genesis.rules.roots_change_parameters() && next_genesis.parameters != genesis.parameters {
@@ -104,20 +97,39 @@ pub fn verify_next_root(
     next_genesis.check().map_err(|error| conflicts_with_configuration(&error))?;
     next.check_current_genesis(genesis).map_err(|error| conflicts_with_configuration(&error))?;
 
-    // Since rules 3, each target must keep an operator who can stop and resume it.
-    if rules.authenticates_by_key() {
-        // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
-        let is_urgent = next.root().standby || next.root().recovery.is_some();
-        let excuses_uncontrolled = is_urgent && genesis.rules.authenticates_by_key();
-        let before = excuses_uncontrolled.then_some((genesis, operators));
-        // A standby root is checked as if no key were suspended.
-        let no_keys = BTreeSet::new();
-        let suspended = if next.root().standby { &no_keys } else { operations.suspended_keys() };
-        check_targets_stay_controlled(before, genesis, next.operators(), suspended)
-            .map_err(|error| conflicts_with_configuration(&error))?;
+    let is_rules_3_or_later = rules.authenticates_by_key();
+    if is_rules_3_or_later {
+        check_root_keeps_targets_controlled(&next, parties, operations)?;
     }
     check_agent_keys_have_no_role(&next, genesis, operations)?;
     Ok(next)
+}
+
+/// Returns the rules version of a new root. It must be at least `least`, and this program must support it.
+fn check_next_rules(root: &Root, least: Rules) -> Result<Rules, RootRefusal> {
+    let asked = root.rules.unwrap_or_default();
+    Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
+        asked,
+        least: least.number(),
+        newest: Rules::NEWEST.number(),
+    })
+}
+
+/// Checks that each target keeps an operator who can stop and resume it under the `next` root.
+fn check_root_keeps_targets_controlled(
+    next: &VerifiedRoot,
+    EpochContext { genesis, operators, .. }: EpochContext<'_>,
+    operations: &OperatorState,
+) -> Result<(), RootRefusal> {
+    // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
+    let is_urgent = next.root().standby || next.root().recovery.is_some();
+    let excuses_uncontrolled = is_urgent && genesis.rules.authenticates_by_key();
+    let before = excuses_uncontrolled.then_some((genesis, operators));
+    // A standby root is checked as if no key were suspended.
+    let no_keys = BTreeSet::new();
+    let suspended = if next.root().standby { &no_keys } else { operations.suspended_keys() };
+    check_targets_stay_controlled(before, genesis, next.operators(), suspended)
+        .map_err(|error| RootRefusal::InForce(error.to_string()))
 }
 
 /// Checks that the root lists no bound agent key as the key of a replica, an operator or an owner.

@@ -154,26 +154,8 @@ pub(super) fn check_supported_by_rules(
     rules: Rules,
 ) -> Result<(), OperatorRefusal> {
     let action = &request.request().request;
-    let is_unknown_action = match action {
-        OperatorAction::ChangeAgents { .. } => !rules.changes_agents_in_bulk(),
-        OperatorAction::Conduct { .. } => !rules.tracks_conduct(),
-        OperatorAction::Relearn { .. } => !rules.learns_scaling(),
-        OperatorAction::Suspend { .. } => !rules.authenticates_by_key(),
-        OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. } => {
-            !rules.accepts_proposals()
-        }
-        OperatorAction::Stop { .. }
-        | OperatorAction::Resume { .. }
-        | OperatorAction::BindAgent { .. }
-        | OperatorAction::UnbindAgent { .. }
-        | OperatorAction::ChangePolicies { .. }
-        | OperatorAction::WithdrawPolicies {}
-        | OperatorAction::Approve { .. }
-        | OperatorAction::Reject { .. } => false,
-    };
-
     // Use the parse error of a program that predates the action, so that all replicas refuse alike.
-    if is_unknown_action {
+    if !is_action_known(action, rules) {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
     }
@@ -203,6 +185,25 @@ pub(super) fn check_supported_by_rules(
         return Ok(());
     };
     Err(OperatorRefusal::NotVerified(format!("the body is malformed: unknown field `{field}`")))
+}
+
+/// Returns whether this kind of action exists under these rules.
+fn is_action_known(action: &OperatorAction, rules: Rules) -> bool {
+    match action {
+        OperatorAction::ChangeAgents { .. } => rules.changes_agents_in_bulk(),
+        OperatorAction::Conduct { .. } => rules.tracks_conduct(),
+        OperatorAction::Relearn { .. } => rules.learns_scaling(),
+        OperatorAction::Suspend { .. } => rules.authenticates_by_key(),
+        OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. } => rules.accepts_proposals(),
+        OperatorAction::Stop { .. }
+        | OperatorAction::Resume { .. }
+        | OperatorAction::BindAgent { .. }
+        | OperatorAction::UnbindAgent { .. }
+        | OperatorAction::ChangePolicies { .. }
+        | OperatorAction::WithdrawPolicies {}
+        | OperatorAction::Approve { .. }
+        | OperatorAction::Reject { .. } => true,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -398,18 +399,8 @@ impl OperatorState {
         parties: EpochContext<'_>,
     ) -> Result<ValidatedChange, OperatorRefusal> {
         let wanted = validate_change(asked, parties, &self.suspended)?;
-        let present = parties.genesis.present_targets();
-        let stopped = present
-            .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
-            .map(|(_, target)| &target.id);
-        // `removed` also has an entry for each pattern whose future members are stopped. That is not a
-        // target.
-        let is_remaining_pattern = |id: &TargetId| wanted.genesis.pattern_for_stand_in(id).is_some();
-        let already_removed = self.removed.0.keys().filter(|id| !is_remaining_pattern(id));
-        let removed_with_stops =
-            stopped.chain(already_removed).filter(|id| wanted.genesis.target_index(id).is_none());
         if parties.genesis.rules.keeps_stops_by_name()
-            && removed_with_stops.count() > MAX_REMOVED_STOPPED_TARGETS
+            && self.count_removed_with_stops(parties.genesis, &wanted.genesis) > MAX_REMOVED_STOPPED_TARGETS
         {
             return Err(OperatorRefusal::BadTargets(format!(
                 "a removed target keeps its stops, and at most {MAX_REMOVED_STOPPED_TARGETS} can; resume some of the \
@@ -420,6 +411,16 @@ impl OperatorState {
             self.check_new_keys(parties.genesis, &wanted.genesis)?;
         }
         Ok(wanted)
+    }
+
+    /// Counts the targets with stops that `wanted` lacks, whether this change removes them or an earlier one did.
+    fn count_removed_with_stops(&self, current: &Genesis, wanted: &Genesis) -> usize {
+        let is_stopped = |index| self.target(index).is_some_and(TargetControls::is_stopped);
+        let stopped =
+            current.present_targets().filter(|(index, _)| is_stopped(*index)).map(|(_, target)| &target.id);
+        // `removed` also has an entry for each pattern whose future members are stopped. That is not a target.
+        let already_removed = self.removed.0.keys().filter(|id| wanted.pattern_for_stand_in(id).is_none());
+        stopped.chain(already_removed).filter(|id| wanted.target_index(id).is_none()).count()
     }
 
     /// Consumes the counter of a request that is dropped, so that it can never take effect.

@@ -305,17 +305,7 @@ fn validate_signed_change(
             .extend(governance.owners_of_changed_proposers(&genesis.governance, &changed.targets));
         changed.governance = governance.clone();
     }
-    let unknown_kept_policy = || {
-        OperatorRefusal::BadPolicies(
-            "the request asks to keep a policy unchanged, but that policy is not among the current \
-                 policies"
-                .to_owned(),
-        )
-    };
-    let policies = list.resolve(&genesis.declared_policies()).ok_or_else(unknown_kept_policy)?;
-    let changed =
-        changed.with_policies(&policies).map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
-    changed.check_policies().map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    let changed = with_requested_policies(changed, list, genesis)?;
     required_owners.of_wider.extend(owners_of_affected_patterns(genesis, &changed));
 
     check_changed_genesis(&changed, parties, suspended)?;
@@ -331,6 +321,26 @@ fn validate_signed_change(
     let digest =
         requested_change_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
     Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
+}
+
+/// Returns `changed` with the policies in `list`, validated. The list may keep some of the `current` policies.
+fn with_requested_policies(
+    changed: Genesis,
+    list: &PolicyList,
+    current: &Genesis,
+) -> Result<Genesis, OperatorRefusal> {
+    let unknown_kept_policy = || {
+        OperatorRefusal::BadPolicies(
+            "the request asks to keep a policy unchanged, but that policy is not among the current \
+                 policies"
+                .to_owned(),
+        )
+    };
+    let policies = list.resolve(&current.declared_policies()).ok_or_else(unknown_kept_policy)?;
+    let changed =
+        changed.with_policies(&policies).map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    changed.check_policies().map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    Ok(changed)
 }
 
 /// Checks that the operators could still approve plans and control every target under the `changed` genesis,

@@ -288,48 +288,13 @@ impl IndicatorHistory {
         usage: IndicatorUsage,
         parameters: &Parameters,
     ) -> IndicatorReading {
-        let is_mean_or_quantile = usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some();
         if finality == Finality::Confirmed {
             self.record_interval(merged, parameters);
-            if is_mean_or_quantile {
+            if is_mean_or_quantile(usage.statistic) {
                 self.record_origin(merged);
             }
         }
-        // The last stored value, with the end of its window.
-        let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
-        let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
-        let held_reading = last.map(|(value, since)| IndicatorReading::Held { value, since });
-        let is_counted_once =
-            usage.statistic == Statistic::Increase && usage.increases != IncreaseMode::Newest;
-
-        // `None` means that the indicator is silent.
-        let reading = match merged.outcome {
-            MergeOutcome::Unknown => Some(IndicatorReading::Unknown),
-            MergeOutcome::Value(value) if merged.is_sampled => Some(IndicatorReading::Fresh(value)),
-            // These increases count only in the window of their export, so there is no new value.
-            MergeOutcome::Value(_) if is_counted_once => held_reading,
-            MergeOutcome::Value(value) => {
-                let since = last.map_or(window.start(parameters.window), |(_, since)| since);
-                Some(IndicatorReading::Held { value, since })
-            }
-            // A policy that waits for silence holds the last value until a sample is overdue: after 1.5 usual
-            // intervals, or after the interval that the policy states.
-            MergeOutcome::NoSamples if usage.silence.is_some() => {
-                let usual = self.usual_interval(usage, parameters);
-                let is_overdue = |age: Millis| {
-                    age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
-                };
-                if age.is_none_or(is_overdue) { None } else { held_reading }
-            }
-            MergeOutcome::NoSamples => {
-                // A histogram that is exported without new values has no mean or quantile, but is not silent.
-                // So its last value is held for a limited time.
-                let is_idle_histogram = is_mean_or_quantile && merged.interval.is_some();
-                let is_recent = age.is_none_or(|age| age <= parameters.longest_hold);
-                if is_idle_histogram && is_recent { held_reading } else { None }
-            }
-        };
-        let reading = reading.unwrap_or_else(|| {
+        let reading = self.reading_unless_silent(window, merged, usage, parameters).unwrap_or_else(|| {
             let interval = usage.stated_interval.unwrap_or_else(|| self.usual_interval(usage, parameters));
             self.silence(interval, parameters)
         });
@@ -341,6 +306,60 @@ impl IndicatorHistory {
             IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } => {}
         }
         reading
+    }
+
+    /// Returns the reading for a closed window, or `None` if the indicator is silent.
+    fn reading_unless_silent(
+        &self,
+        window: WindowIndex,
+        merged: &MergedIndicator,
+        usage: IndicatorUsage,
+        parameters: &Parameters,
+    ) -> Option<IndicatorReading> {
+        // The last stored value, with the end of its window.
+        let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
+        let is_counted_once =
+            usage.statistic == Statistic::Increase && usage.increases != IncreaseMode::Newest;
+        match merged.outcome {
+            MergeOutcome::Unknown => Some(IndicatorReading::Unknown),
+            MergeOutcome::Value(value) if merged.is_sampled => Some(IndicatorReading::Fresh(value)),
+            // These increases count only in the window of their export, so there is no new value.
+            MergeOutcome::Value(_) if is_counted_once => {
+                last.map(|(value, since)| IndicatorReading::Held { value, since })
+            }
+            MergeOutcome::Value(value) => {
+                let since = last.map_or(window.start(parameters.window), |(_, since)| since);
+                Some(IndicatorReading::Held { value, since })
+            }
+            MergeOutcome::NoSamples => {
+                let (value, since) = last?;
+                let age = window.end_time(parameters.window).since(since);
+                self.may_hold_without_samples(age, merged, usage, parameters)
+                    .then_some(IndicatorReading::Held { value, since })
+            }
+        }
+    }
+
+    /// Returns whether the last value, which has this `age`, still applies in a window without samples.
+    fn may_hold_without_samples(
+        &self,
+        age: Millis,
+        merged: &MergedIndicator,
+        usage: IndicatorUsage,
+        parameters: &Parameters,
+    ) -> bool {
+        let waits_for_silence = usage.silence.is_some();
+        if waits_for_silence {
+            // The value is held until a sample is overdue: after 1.5 usual intervals, or after the interval that
+            // the policy states.
+            let exceeds_usual = age.times(2) > self.usual_interval(usage, parameters).times(3);
+            let exceeds_stated = usage.stated_interval.is_some_and(|stated| age >= stated);
+            return !exceeds_usual && !exceeds_stated;
+        }
+        // A histogram that is exported without new values has no mean or quantile, but is not silent. So its
+        // last value is held for a limited time.
+        let is_idle_histogram = is_mean_or_quantile(usage.statistic) && merged.interval.is_some();
+        is_idle_histogram && age <= parameters.longest_hold
     }
 
     /// Records whether a mean or quantile comes from a level (such as a gauge), from a histogram that gains
@@ -369,17 +388,16 @@ impl IndicatorHistory {
         let Some(stated) = merged.interval else { return };
         let learned = self.learned_interval();
         let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
-        // A stated interval of zero means that no sender has a known one.
-        let is_stated = stated > Millis::ZERO;
-        let interval = if is_stated && merged.is_sampled {
-            stated
-        } else if is_stated {
-            stated.max(learned)
-        } else if is_complete && merged.is_sampled && learned > Millis::ZERO {
-            // The regular senders have ended, and their successors may be slower.
-            learned.max(longest_export_interval(parameters.longest_hold))
+        let interval = if stated > Millis::ZERO {
+            if merged.is_sampled { stated } else { stated.max(learned) }
         } else {
-            return;
+            // No sender has a known interval. If all samples now come from such senders, the earlier ones have
+            // ended, and their successors may be slower.
+            let has_new_senders_only = is_complete && merged.is_sampled;
+            if !has_new_senders_only || learned == Millis::ZERO {
+                return;
+            }
+            learned.max(longest_export_interval(parameters.longest_hold))
         };
         // Under rules 4, `distances` holds only this one interval.
         self.distances.clear();
@@ -447,6 +465,10 @@ impl IndicatorHistory {
         let middle = sorted.len().checked_sub(1).and_then(|last| sorted.get(last / 2));
         Millis::new(middle.copied().unwrap_or(0))
     }
+}
+
+fn is_mean_or_quantile(statistic: Statistic) -> bool {
+    statistic == Statistic::Mean || statistic.quantile().is_some()
 }
 
 #[cfg(test)]

@@ -125,16 +125,18 @@ impl TargetRecord {
             is_policy_valid && pending.baseline.len() <= MAX_RECENT_VALUES
         });
 
-        // `judging` and `changing_until` are derived for each snapshot, and are never stored.
-        matches_newest_plan
-            && is_pending_valid
-            && self.answerable.len() <= MAX_PLANS_ACCEPTING_RECEIPTS
+        let is_within_size_limits = self.answerable.len() <= MAX_PLANS_ACCEPTING_RECEIPTS
             && self.receipt_digests.len() <= MAX_RECEIPT_DIGESTS
             && self.unapplied_rollbacks <= MAX_ROLLBACK_ATTEMPTS
-            && self.state.recent_plans.len() <= MAX_PLANS_PER_HOUR as usize
-            && self.state.judging.is_none()
-            && self.state.changing_until.is_none()
-            && (self.state.contradiction.is_none() || self.claim.is_some())
+            && self.state.recent_plans.len() <= MAX_PLANS_PER_HOUR as usize;
+        // These two are derived for each snapshot, and are never stored.
+        let has_derived_fields = self.state.judging.is_some() || self.state.changing_until.is_some();
+        let contradicts_no_claim = self.state.contradiction.is_some() && self.claim.is_none();
+        matches_newest_plan
+            && is_pending_valid
+            && is_within_size_limits
+            && !has_derived_fields
+            && !contradicts_no_claim
             && self.evaluations_are_consistent(target, genesis)
     }
 
@@ -220,25 +222,30 @@ impl TargetRecord {
     ) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
-        // Under rules 4, a resume ends the retries by using up the attempts. Earlier rules compare the cycle
-        // of the resume with that of the plan.
-        let may_retry = if rules.derives_modes() {
-            self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS
-        } else {
-            controls.is_some_and(|controls| controls.resumed_in_cycle() < plan.seq)
-        };
-        let has_receipt = self.reported >= plan.seq;
-        let counts_as_attempt = has_receipt || !rules.derives_modes();
-        if plan.reason == PlanReason::Rollback
-            && !was_applied
-            && plan.preconditions.state == self.state.state
-            && may_retry
-        {
-            self.unapplied_rollbacks += u32::from(counts_as_attempt);
-            // The planner rolls back whichever plan is marked as failed.
-            self.state.failed = (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS)
-                .then(|| to_failed_plan(plan, Digest::of_value(policy)));
+        let is_target_unchanged = plan.preconditions.state == self.state.state;
+        let is_unapplied_rollback =
+            plan.reason == PlanReason::Rollback && !was_applied && is_target_unchanged;
+        if !is_unapplied_rollback {
+            return;
         }
+        let is_rules_4 = rules.derives_modes();
+        let have_retries_ended = if is_rules_4 {
+            // A resume ends the retries by using up the attempts.
+            self.unapplied_rollbacks >= MAX_ROLLBACK_ATTEMPTS
+        } else {
+            controls.is_none_or(|controls| controls.resumed_in_cycle() >= plan.seq)
+        };
+        if have_retries_ended {
+            return;
+        }
+
+        let has_receipt = self.reported >= plan.seq;
+        if has_receipt || !is_rules_4 {
+            self.unapplied_rollbacks += 1;
+        }
+        // The planner rolls back whichever plan is marked as failed.
+        let has_attempts_left = self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS;
+        self.state.failed = has_attempts_left.then(|| to_failed_plan(plan, Digest::of_value(policy)));
     }
 
     /// Gives up the newest plan if it is a rollback, so that it is not tried again (FOLD-E6).

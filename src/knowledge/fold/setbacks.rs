@@ -123,8 +123,11 @@ impl TemplateFailures {
             stays(name) && !halt.targets.is_empty()
         });
 
-        // A halt's key includes its targets' pattern, so rebuild the keys in case a target has joined or left
-        // one.
+        self.rekey_halts(genesis);
+    }
+
+    /// Rebuilds the keys of the halts. A key includes its targets' pattern, which a target may have joined or left.
+    fn rekey_halts(&mut self, genesis: &Genesis) {
         for (name, halt) in std::mem::take(&mut self.halts) {
             let (template_name, _) = split_halt_name(&name);
             for target in halt.targets.iter().filter_map(|target| genesis.target(target)) {

@@ -48,6 +48,26 @@ struct EventBucket {
 }
 
 impl SlidingCount {
+    /// Raises the lower end of the count by each increase that began at or after `period_start`. An increase's
+    /// age counts windows of this `length` back from `window_start`.
+    fn add_certain_increases(
+        &mut self,
+        merged: &MergedIndicator,
+        window_start: UnixMillis,
+        length: Millis,
+        period_start: UnixMillis,
+        over: Millis,
+    ) {
+        for (age, increase) in &merged.increases {
+            let Some(windows) = age.windows() else { continue };
+            let began = window_start.minus(length.times(windows));
+            if began >= period_start {
+                let lower_end_only = Interval { high: Quantity::ZERO, ..Interval::point(*increase) };
+                self.add(began, lower_end_only, over);
+            }
+        }
+    }
+
     /// Extends the range without a missed window by the window from `start` to `end`, or restarts it after a gap.
     /// Returns the start of that range.
     fn cover(&mut self, start: UnixMillis, end: UnixMillis) -> UnixMillis {
@@ -151,30 +171,24 @@ impl SlidingCounts {
         let start = window.start(length);
         let end = window.end_time(length);
 
-        // A count is covered from the time since which no window was missed.
         // The silence before the first sample counts as having no events, unless the policy looks for too
         // few. Silence cannot prove that.
-        let first_covered = if side == ThresholdSide::Above { silent_since } else { start };
+        let first_covered = match side {
+            ThresholdSide::Above => silent_since,
+            ThresholdSide::Below => start,
+        };
         let new_count = SlidingCount { covered: (first_covered, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);
         let period_start = end.minus(over);
 
-        // An increase raises the lower end only if the time that it covers starts inside the period. It
-        // raises the upper end as long as its export lies inside.
-        for (age, increase) in &merged.increases {
-            let began = age.windows().map(|windows| start.minus(length.times(windows)));
-            if let Some(began) = began.filter(|began| *began >= period_start) {
-                let lower_end_only = Interval { high: Quantity::ZERO, ..Interval::point(*increase) };
-                count.add(began, lower_end_only, over);
-            }
-        }
-        let upper_end_only = Interval { high: events.high, ..NO_EVENTS };
-        count.add(end, upper_end_only, over);
+        count.add_certain_increases(merged, start, length, period_start, over);
+        // The upper end includes every increase whose export lies inside the period.
+        count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
         let sum = count.sum_since(period_start);
 
-        // A `covered_since` of zero means that no window was ever missed.
-        let has_gap = end.since(covered_since) < over && covered_since > UnixMillis::ZERO;
+        let has_missed_a_window = covered_since > UnixMillis::ZERO;
+        let has_gap = has_missed_a_window && end.since(covered_since) < over;
         let has_enough_events = matches!(
             genesis.policies[index].condition,
             Condition::Threshold { leave, .. } if sum.low >= leave

@@ -210,20 +210,27 @@ impl Streak {
             return failures.outcome;
         }
 
+        let count = self.count_due_failures(span.end);
+        MergeOutcome::Value(if !has_all_successes {
+            // A missing success may have ended the streak, so no failure is certain.
+            Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: count.high }.without_upper_bound()
+        } else if is_incomplete(failures) {
+            count.without_upper_bound()
+        } else {
+            count
+        })
+    }
+
+    /// Returns the range from the certain to the possible failures in the batches that count at `now`.
+    fn count_due_failures(&self, now: UnixMillis) -> Interval {
         // A failure counts only once every sender has had the time to export a success that followed it.
-        let due = || self.batches.iter().filter(|batch| batch.due <= span.end);
+        let due = || self.batches.iter().filter(|batch| batch.due <= now);
 
         // A gap in the data may hide a success, so only the failures after it are certain.
         let after_gap = due().filter(|batch| self.gap_until.is_none_or(|gap_end| batch.began >= gap_end));
         let certain = after_gap.map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
-        let high = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
-        let low = if has_all_successes { certain } else { Quantity::ZERO };
-        let count = Interval { low, median: low, high };
-        MergeOutcome::Value(if has_all_successes && !is_incomplete(failures) {
-            count
-        } else {
-            count.without_upper_bound()
-        })
+        let possible = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
+        Interval { low: certain, median: certain, high: possible }
     }
 
     /// Records a gap if the counter of successes is incomplete in this window, or was in the windows before
@@ -269,12 +276,7 @@ impl Streak {
 
     /// Stores the window's failures as a batch. They are certain only if no success can have followed them.
     fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
-        // Zero means that the export interval is unknown.
-        let longest_interval =
-            failures.interval.unwrap_or_default().max(successes.interval.unwrap_or_default());
-        if longest_interval > Millis::ZERO {
-            self.interval = longest_interval.min(span.lookback);
-        }
+        self.update_export_interval(failures, successes, span);
         let MergeOutcome::Value(total) = failures.outcome else { return };
         let has_success = may_have_risen(successes);
         let due = span.end.plus(overdue_after(self.interval));
@@ -291,9 +293,9 @@ impl Streak {
             if let Some(baseline) = &mut self.baseline {
                 baseline.add_counted_failures(*increase);
             }
-            // A counter that was just selected brings its whole history, so ignore increases from long before
-            // the reset.
-            if began >= self.reset_at.minus(span.lookback) {
+            // A counter that was just selected brings its whole history, which must not count.
+            let is_old_history = began < self.reset_at.minus(span.lookback);
+            if !is_old_history {
                 batch.possible = batch.possible.plus(*increase);
             }
             let is_after_any_success = began >= self.doubt_until && !has_success;
@@ -303,14 +305,28 @@ impl Streak {
             }
         }
 
-        // Failures of unknown age are only possible. They are ignored beside a success, or every healthy
-        // target would be suspect.
         if !total.is_unbounded() && !has_success {
+            // Failures of unknown age are possible, but not certain. Counting them beside a success too would
+            // make every healthy target suspect.
             let of_unknown_age = total.high.minus(total.low);
             batch.possible = batch.possible.plus(of_unknown_age);
         }
         if batch.possible > Quantity::ZERO && span.end > self.reset_at {
             self.batches.push(batch);
+        }
+    }
+
+    /// Stores the longer of the two counters' export intervals, up to the lookback, if either is known.
+    fn update_export_interval(
+        &mut self,
+        failures: &MergedIndicator,
+        successes: &MergedIndicator,
+        span: Span,
+    ) {
+        let longest = failures.interval.unwrap_or_default().max(successes.interval.unwrap_or_default());
+        let is_known = longest > Millis::ZERO;
+        if is_known {
+            self.interval = longest.min(span.lookback);
         }
     }
 
@@ -320,21 +336,25 @@ impl Streak {
     fn compare_totals(&mut self, now: Option<Baseline>, span: Span) {
         if let Some(gap_until) = self.gap_until {
             if span.end.since(gap_until) < span.lookback {
-                return;
+                return; // Some senders may not have exported since the gap.
             }
-            self.gap_until = None;
-            match self.baseline.take().zip(now) {
-                Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
-                // Without totals from both sides, the gap may hide a success.
-                None => self.record_possible_success(gap_until),
-            }
+            self.end_gap(gap_until, now, span);
         }
-        // Keep earlier totals rather than ones without any series. The series of an unreachable sender
-        // disappear, but return with their totals.
-        let loses_all_series =
-            self.baseline.is_some_and(Baseline::has_series) && !now.is_some_and(Baseline::has_series);
-        if !loses_all_series {
-            self.baseline = now;
+        let had_series = self.baseline.is_some_and(Baseline::has_series);
+        if had_series && !now.is_some_and(Baseline::has_series) {
+            // Keep the earlier totals. The series of an unreachable sender disappear, but return with theirs.
+            return;
+        }
+        self.baseline = now;
+    }
+
+    /// Ends the gap that lasted until `gap_until`, and adds the events by which the totals have risen across it.
+    fn end_gap(&mut self, gap_until: UnixMillis, now: Option<Baseline>, span: Span) {
+        self.gap_until = None;
+        match self.baseline.take().zip(now) {
+            Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
+            // Without totals from both sides, the gap may hide a success.
+            None => self.record_possible_success(gap_until),
         }
     }
 

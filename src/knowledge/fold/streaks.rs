@@ -57,13 +57,7 @@ impl Streaks {
                 let successes = read(&failing.successes, &failing.success_filter);
                 let streak = self.0.entry(index).or_insert_with(|| Streak::new(span));
                 streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
-                // A group is the template instances that share a pause quota. Other policies get the empty
-                // name.
-                let group = pause_group(policy, genesis).unwrap_or_default();
-                let is_at_cap = input.pauses.get(&group).is_some_and(|quota| quota.is_used_up());
-                // At the pause quota, a resume lowers the count to one below the threshold.
-                let below_threshold = failing.threshold().minus(Quantity::ONE);
-                streak.follow_cap(is_at_cap, resumed_groups.contains(&group), below_threshold);
+                follow_pause_cap(streak, failing, pause_group(policy, genesis), input, &resumed_groups);
                 if let Some(source) = &failing.successes.selector.source {
                     streak.follow_source((input.is_sending)(source), span);
                 }
@@ -120,6 +114,22 @@ impl Streaks {
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
         self.0.keys().all(|index| genesis.policies.get(*index).and_then(failing_of).is_some())
     }
+}
+
+/// Updates a streak from the pause cap of its `group`, the template instances that share that cap. At the cap,
+/// a resume within the group lowers the count to one below the threshold.
+fn follow_pause_cap(
+    streak: &mut Streak,
+    failing: &Failing,
+    group: Option<String>,
+    input: &StreakInput<'_>,
+    resumed_groups: &BTreeSet<String>,
+) {
+    // A policy without a group gets the empty name.
+    let group = group.unwrap_or_default();
+    let is_at_cap = input.pauses.get(&group).is_some_and(|quota| quota.is_used_up());
+    let below_threshold = failing.threshold().minus(Quantity::ONE);
+    streak.follow_cap(is_at_cap, resumed_groups.contains(&group), below_threshold);
 }
 
 fn failing_of(policy: &Policy) -> Option<&Failing> {

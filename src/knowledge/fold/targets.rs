@@ -217,60 +217,23 @@ impl TargetTable {
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
-        // This maps an index in `before` to the policy's new index, if the policy is exactly the same.
-        let unchanged_index = |index: usize| {
-            let policy = before.get(index)?;
-            genesis.policy_index(&policy.name).filter(|index| genesis.policies[*index] == *policy)
-        };
-        let unchanged_names: BTreeSet<&String> = (0..before.len())
-            .filter_map(unchanged_index)
-            .map(|index| &genesis.policies[index].name)
-            .collect();
-        let is_unchanged = |name: &String| unchanged_names.contains(name);
-        let current_digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
-
-        // Under rules 4, a policy whose timing alone has changed keeps its failed plan, under its new digest.
-        let retimed_index = |index: usize| {
-            let old = before.get(index)?;
-            let index = genesis.policy_index(&old.name)?;
-            is_same_but_for_timing(old, &genesis.policies[index], genesis.rules).then_some(index)
-        };
-        let mut retimed_digests = BTreeMap::new();
-        for (old_index, old) in before.iter().enumerate() {
-            if !is_unchanged(&old.name)
-                && let Some(new_index) = retimed_index(old_index)
-            {
-                retimed_digests.insert(Digest::of_value(old), Digest::of_value(&genesis.policies[new_index]));
-            }
-        }
+        let mapping = PolicyMapping::new(before, genesis);
+        let is_unchanged = |name: &String| mapping.unchanged_names.contains(name);
 
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(failed) = &mut record.state.failed {
-                failed.policy = retimed_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
+                failed.policy = mapping.retimed_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
             }
             if record.state.recent_plans.last().is_some_and(|plan| !is_unchanged(&plan.policy)) {
                 changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
             }
-            let is_rollback = record.newest_plan_has_reason(PlanReason::Rollback);
-            if let Some(pending) = &mut record.pending
-                && let Some(old_index) = pending.policy
-            {
-                // FOLD-F4: an applied plan or a rollback is still evaluated if only the timing has changed.
-                let outlasts_timing = pending.applied || is_rollback;
-                pending.policy =
-                    if outlasts_timing { retimed_index(old_index) } else { unchanged_index(old_index) };
-                if pending.policy.is_none() {
-                    // FOLD-F3: the plan's policy is no longer in effect.
-                    changes.push(build_plan_effect_change(&target.id, pending, PlanEffect::Inconclusive));
-                    record.pending = None;
-                }
-            }
+            changes.extend(mapping.update_pending_plan(record, &target.id));
             // FOLD-F4: operators have reviewed a changed policy, so its past results are cleared.
             record.state.records.retain(|name, _| is_unchanged(name)); // FOLD-F4
             record.state.advice.retain(|name, _| is_unchanged(name)); // FOLD-F4
             record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some()); // FOLD-S6
-            record.state.failed.take_if(|failed| !current_digests.contains(&failed.policy)); // FOLD-F4
+            record.state.failed.take_if(|failed| !mapping.current_digests.contains(&failed.policy)); // FOLD-F4
         }
         changes
     }
@@ -317,6 +280,70 @@ impl TargetTable {
         record.state.contradiction = None;
         record.claim.iter_mut().for_each(AgentReportedState::clear_mismatch);
         record.state.records.values_mut().for_each(|record| record.failures_in_a_row = 0);
+    }
+}
+
+/// How the policies from before a change correspond to the current ones.
+struct PolicyMapping<'a> {
+    before: &'a [Policy],
+    genesis: &'a Genesis,
+    /// The policies that are exactly as before.
+    unchanged_names: BTreeSet<&'a String>,
+    /// The new digest for the old one, of each policy whose timing alone has changed. Empty before rules 4.
+    retimed_digests: BTreeMap<Digest, Digest>,
+    current_digests: BTreeSet<Digest>,
+}
+
+impl<'a> PolicyMapping<'a> {
+    fn new(before: &'a [Policy], genesis: &'a Genesis) -> Self {
+        let mut mapping = Self {
+            before,
+            genesis,
+            unchanged_names: BTreeSet::new(),
+            retimed_digests: BTreeMap::new(),
+            current_digests: genesis.policies.iter().map(Digest::of_value).collect(),
+        };
+        for (old_index, old) in before.iter().enumerate() {
+            if mapping.unchanged_index(old_index).is_some() {
+                mapping.unchanged_names.insert(&old.name);
+            } else if let Some(new_index) = mapping.index_despite_timing(old_index) {
+                let new = &genesis.policies[new_index];
+                mapping.retimed_digests.insert(Digest::of_value(old), Digest::of_value(new));
+            }
+        }
+        mapping
+    }
+
+    /// Returns the current index of an earlier policy, if it is exactly the same.
+    fn unchanged_index(&self, old_index: usize) -> Option<usize> {
+        let old = self.before.get(old_index)?;
+        self.genesis.policy_index(&old.name).filter(|index| self.genesis.policies[*index] == *old)
+    }
+
+    /// Returns the current index of an earlier policy, if it is the same or, under rules 4, differs only in timing.
+    fn index_despite_timing(&self, old_index: usize) -> Option<usize> {
+        let old = self.before.get(old_index)?;
+        let index = self.genesis.policy_index(&old.name)?;
+        is_same_but_for_timing(old, &self.genesis.policies[index], self.genesis.rules).then_some(index)
+    }
+
+    /// Points the plan that awaits evaluation at its policy's new index. If that policy is no longer in effect,
+    /// ends the evaluation and returns its inconclusive effect (FOLD-F3).
+    fn update_pending_plan(&self, record: &mut TargetRecord, target: &TargetId) -> Option<FoldChange> {
+        let is_rollback = record.newest_plan_has_reason(PlanReason::Rollback);
+        let pending = record.pending.as_mut()?;
+        let old_index = pending.policy?;
+        pending.policy = if pending.applied || is_rollback {
+            // FOLD-F4: such a plan is still evaluated if only the timing has changed.
+            self.index_despite_timing(old_index)
+        } else {
+            self.unchanged_index(old_index)
+        };
+        if pending.policy.is_some() {
+            return None;
+        }
+        let ended = record.pending.take()?;
+        Some(build_plan_effect_change(target, &ended, PlanEffect::Inconclusive))
     }
 }
 

@@ -67,7 +67,7 @@ use quorate_documents::{
     policy::Selector,
     rules::Rules,
 };
-use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
+use quorate_types::{CommitteeSize, Digest, ReplicaIndex, SourceId, UnixMillis, WindowIndex};
 
 /// The maximum number of open windows for which one replica's reports are stored (FOLD-W5). It is two more
 /// than the number of windows that can be open under the default deadline, so a brief disruption loses no
@@ -136,6 +136,23 @@ impl OpenWindows {
             // FOLD-W3: a report that was signed this early cannot cover the whole window.
             return Err(ReportRefusal::OutsideOpenWindows);
         }
+        self.reserve_report_slot(replica, window)?;
+        let reports = self.reported.entry(window).or_default();
+
+        // Identical bodies share one allocation.
+        if let Some(equal) = reports.values().find(|stored| stored.header.body == report.header.body) {
+            report.summary = Arc::clone(&equal.summary);
+        }
+        reports.insert(replica, report);
+        Ok(())
+    }
+
+    /// Checks that the replica may report this window, and evicts its oldest report if it has too many.
+    fn reserve_report_slot(
+        &mut self,
+        replica: ReplicaIndex,
+        window: WindowIndex,
+    ) -> Result<(), ReportRefusal> {
         let own_windows = || {
             let with_own_report = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
             with_own_report.map(|(window, _)| *window)
@@ -153,13 +170,6 @@ impl OpenWindows {
             }
             self.evict_report(replica, oldest); // FOLD-W5
         }
-        let reports = self.reported.entry(window).or_default();
-
-        // Identical bodies share one allocation.
-        if let Some(equal) = reports.values().find(|stored| stored.header.body == report.header.body) {
-            report.summary = Arc::clone(&equal.summary);
-        }
-        reports.insert(replica, report);
         Ok(())
     }
 
@@ -191,27 +201,8 @@ impl OpenWindows {
         parameters: &Parameters,
         rules: Rules,
     ) -> Vec<ClosingWindow> {
-        let is_down = |replica| rules.skips_down_replicas() && self.is_down(replica, agreed, parameters);
-        let lacks_only_down_replicas = |reports: &ReportsByReplica| {
-            let mut replicas = (0..).map(ReplicaIndex::new).take(size.replicas());
-            replicas.all(|replica| reports.contains_key(&replica) || is_down(replica))
-        };
-        let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
-            let has_quorum = reports.len() >= size.quorum();
-            reports.len() == size.replicas() // FOLD-W6a
-                || (has_quorum && agreed.has_passed(quorum_close_time(window, parameters))) // FOLD-W6b
-                || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
-                || (has_quorum && lacks_only_down_replicas(reports)) // FOLD-W6d
-        };
-        // FOLD-W12: a window that waits for pending reports also holds back all newer ones.
-        let may_close = self.reported.iter().take_while(|(window, reports)| {
-            !(rules.awaits_pending_reports()
-                && self.awaits_pending_reports(**window, reports, size, agreed, parameters))
-        });
-
-        // FOLD-W7: windows close in order, so a final window also closes all older ones.
-        let newest_final = may_close.filter(|(window, reports)| is_final(**window, reports)).last();
-        let (Some((&last_closing, _)), Some(mut oldest_open)) = (newest_final, self.next) else {
+        let newest_final = self.newest_final_window(size, agreed, parameters, rules);
+        let (Some(last_closing), Some(mut oldest_open)) = (newest_final, self.next) else {
             return Vec::new();
         };
         let still_open = self.reported.split_off(&last_closing.next());
@@ -225,6 +216,41 @@ impl OpenWindows {
         }
         self.next = Some(last_closing.next());
         closings
+    }
+
+    /// Returns the newest window that needs no further reports. Windows close in order, so it also closes all older
+    /// ones (FOLD-W7).
+    fn newest_final_window(
+        &self,
+        size: CommitteeSize,
+        agreed: &AgreedTime,
+        parameters: &Parameters,
+        rules: Rules,
+    ) -> Option<WindowIndex> {
+        let is_down = |replica| rules.skips_down_replicas() && self.is_down(replica, agreed, parameters);
+        let lacks_only_down_replicas = |reports: &ReportsByReplica| {
+            let mut replicas = (0..).map(ReplicaIndex::new).take(size.replicas());
+            replicas.all(|replica| reports.contains_key(&replica) || is_down(replica))
+        };
+        let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
+            let has_quorum = reports.len() >= size.quorum();
+            reports.len() == size.replicas() // FOLD-W6a
+                || (has_quorum && agreed.has_passed(quorum_close_time(window, parameters))) // FOLD-W6b
+                || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
+                || (has_quorum && lacks_only_down_replicas(reports)) // FOLD-W6d
+        };
+        let mut newest_final = None;
+        for (&window, reports) in &self.reported {
+            if rules.awaits_pending_reports()
+                && self.awaits_pending_reports(window, reports, size, agreed, parameters)
+            {
+                break; // FOLD-W12: a window that waits for pending reports also holds back all newer ones.
+            }
+            if is_final(window, reports) {
+                newest_final = Some(window);
+            }
+        }
+        newest_final
     }
 
     /// Returns whether a window can be merged only with reports that are still pending, and may still wait
@@ -242,11 +268,13 @@ impl OpenWindows {
             |report: &&StoredReport| report.summary.incomplete_series().is_none_or(|list| !list.everything);
         let informed = reports.values().filter(is_informed).count();
 
-        // A replica that has reported this window or a newer one will not report this one later.
         let is_pending = |replica: &ReplicaIndex| {
-            agreed.replica_time(*replica).is_some()
-                && !self.is_down(*replica, agreed, parameters)
-                && self.reported.range(window..).all(|(_, reports)| !reports.contains_key(replica))
+            let is_up =
+                agreed.replica_time(*replica).is_some() && !self.is_down(*replica, agreed, parameters);
+            // A replica that has reported this window or a newer one will not report this one later.
+            let has_moved_on =
+                || self.reported.range(window..).any(|(_, reports)| reports.contains_key(replica));
+            is_up && !has_moved_on()
         };
         let pending = (0..).map(ReplicaIndex::new).take(size.replicas()).filter(is_pending).count();
         let wait_until = window
@@ -254,9 +282,9 @@ impl OpenWindows {
             .plus(parameters.grace)
             .plus(parameters.window.times(PENDING_REPORT_WINDOWS))
             .min(window_deadline(window, parameters));
-        !has_enough_reports(size, informed)
-            && has_enough_reports(size, informed + pending)
-            && !agreed.has_passed(wait_until)
+        let needs_pending_reports =
+            !has_enough_reports(size, informed) && has_enough_reports(size, informed + pending);
+        needs_pending_reports && !agreed.has_passed(wait_until)
     }
 
     /// Returns whether a replica has been silent for the deadline plus one window (FOLD-W11).
@@ -420,22 +448,28 @@ pub(super) fn is_sum_incomplete(
     size: CommitteeSize,
 ) -> bool {
     let source = selector.source.as_ref();
-    let is_complete = |report: &StoredReport| match &report.header.missed {
-        MissedSamples::Nothing => true,
-        MissedSamples::Anything => false,
-        MissedSamples::Of(MissedSources { unheard, .. }) => {
-            // `unheard` has the sources whose samples may still be in flight.
-            if !unheard.includes(source) {
-                return true;
-            }
-            // In its bitmap form, it includes every source until it is resolved, which is slow.
-            let is_bitmap = matches!(unheard, UnconfirmedSources::Marked { .. });
-            is_bitmap && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source)
-        }
-    };
+    let is_complete = |report: &StoredReport| !may_lack_source(&report.header.missed, source, genesis);
     let complete_reports = reports
         .values()
         .zip(awaited)
         .filter(|(report, awaited)| is_complete(report) && !awaited.may_be_incomplete_for(selector));
     genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, complete_reports.count())
+}
+
+/// Returns whether a report that has `missed` these samples may lack some of `source`. `None` is any source.
+fn may_lack_source(missed: &MissedSamples, source: Option<&SourceId>, genesis: &Genesis) -> bool {
+    let unconfirmed = match missed {
+        MissedSamples::Nothing => return false,
+        MissedSamples::Anything => return true,
+        // The samples of these sources may still be in flight.
+        MissedSamples::Of(MissedSources { unheard, .. }) => unheard,
+    };
+    if !unconfirmed.includes(source) {
+        return false;
+    }
+    if matches!(unconfirmed, UnconfirmedSources::Marked { .. }) {
+        // A bitmap includes every source until it is resolved. That is slow, so it is done last.
+        return unconfirmed.resolve_bitmap(&genesis.named_sources()).includes(source);
+    }
+    true
 }

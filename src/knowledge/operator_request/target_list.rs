@@ -201,6 +201,18 @@ fn has_same_identity(one: &Target, other: &Target) -> bool {
 
 /// Returns whether the target `one` allows nothing that `other` forbids. Both must be of the same kind.
 fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
+    let changes_no_more_often = one.cooldown >= other.cooldown && one.plans_per_hour <= other.plans_per_hour;
+    // Other series or labels could weaken checks or attract other policies, so they must be equal.
+    let has_same_series_and_labels = one.seen == other.seen && one.labels == other.labels;
+    let leaves_shadow_mode = one.mode == PolicyMode::Act && other.mode == PolicyMode::Shadow;
+    has_limits_within(&one.kind, &other.kind)
+        && changes_no_more_often
+        && has_same_series_and_labels
+        && !leaves_shadow_mode
+}
+
+/// Returns whether the limits of `one` lie within those of `other`, a target of the same kind.
+fn has_limits_within(one: &TargetKind, other: &TargetKind) -> bool {
     let limits = |kind: &TargetKind| match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {
             Some((*min, *max, *max_step))
@@ -211,7 +223,7 @@ fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
         | TargetKind::Notice
         | TargetKind::Removed => None,
     };
-    let is_narrower = match (&one.kind, &other.kind) {
+    match (one, other) {
         (TargetKind::Tasks { most, within }, TargetKind::Tasks { most: other_most, within: others }) => {
             most <= other_most && within <= others
         }
@@ -225,15 +237,7 @@ fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
             // These kinds have no limits of their own.
             (None, _) | (_, None) => true,
         },
-    };
-
-    // Other series or labels could weaken checks or attract other policies, so they must be equal.
-    is_narrower
-        && one.cooldown >= other.cooldown
-        && one.plans_per_hour <= other.plans_per_hour
-        && one.seen == other.seen
-        && one.labels == other.labels
-        && (one.mode == PolicyMode::Shadow || other.mode == PolicyMode::Act)
+    }
 }
 
 impl From<Vec<Target>> for TargetList {

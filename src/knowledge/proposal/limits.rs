@@ -14,7 +14,7 @@ use quorate_documents::{
     plan::DesiredState,
     policy::{Target, TargetKind, matches_glob},
 };
-use quorate_types::{Millis, TargetId, UnixMillis, Utc, format_duration};
+use quorate_types::{Millis, ShortName, TargetId, UnixMillis, Utc, format_duration};
 
 /// How far ahead to look for the end of a freeze.
 const FREEZE_HORIZON: Millis = Millis::from_secs(32 * 86_400);
@@ -65,9 +65,9 @@ impl fmt::Display for ProposalRefusal {
     }
 }
 
-type Verdict = Result<(), ProposalRefusal>;
+type Verdict<T = ()> = Result<T, ProposalRefusal>;
 
-fn refuse(limit: &str, why: impl Into<String>) -> Verdict {
+fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
     Err(ProposalRefusal::new(limit, why))
 }
 
@@ -97,6 +97,23 @@ impl TargetFacts<'_> {
         if grant.is_some_and(|grant| !grant.targets.iter().any(|pattern| matches_glob(pattern, target))) {
             return refuse("grant", format!("the proposer's `targets` do not include {target}"));
         }
+        let kind = self.check_states(change)?;
+        if let Some(grant) = grant {
+            check_granted(grant, kind)?;
+            if hold.is_some() {
+                check_granted(grant, ChangeKind::Hold)?;
+            }
+        }
+        self.check_bounds((*from, *to), grant.and_then(|grant| grant.max_step))?;
+        self.check_hold_duration(*hold)?;
+        let is_from_proposer = grant.is_some();
+        self.check_not_stopped_or_paused(is_from_proposer)
+    }
+
+    /// Checks that the change leads from the target's current state to another state of its kind, and returns the
+    /// kind of the change.
+    fn check_states(&self, change: &ProposedChange) -> Verdict<ChangeKind> {
+        let ProposedChange { target, from, to, .. } = change;
         let kind = match ChangeKind::between(*from, *to) {
             Some(kind) if self.target.kind.accepts_state_kind(*to) => kind,
             Some(_) | None => {
@@ -115,13 +132,11 @@ impl TargetFacts<'_> {
         if from == to {
             return refuse("no_change", format!("the target is already at {to}"));
         }
-        if let Some(grant) = grant {
-            check_granted(grant, kind)?;
-            if hold.is_some() {
-                check_granted(grant, ChangeKind::Hold)?;
-            }
-        }
-        self.check_bounds((*from, *to), grant.and_then(|grant| grant.max_step))?;
+        Ok(kind)
+    }
+
+    /// Checks the duration of a temporary change (a hold), if the proposal asks for one.
+    fn check_hold_duration(&self, hold: Option<Millis>) -> Verdict {
         let max_hold = self.genesis.governance.proposals.max_hold;
         if hold.is_some_and(|hold| hold > max_hold || hold == Millis::ZERO) {
             return refuse(
@@ -132,10 +147,15 @@ impl TargetFacts<'_> {
                 ),
             );
         }
+        Ok(())
+    }
+
+    /// Checks that no operator has stopped the target, and that a proposer does not undo a manual pause.
+    fn check_not_stopped_or_paused(&self, is_from_proposer: bool) -> Verdict {
         if self.is_stopped {
             return refuse("stopped", "an operator has stopped the target");
         }
-        if grant.is_some() && self.blockers.is_paused_by_hand {
+        if is_from_proposer && self.blockers.is_paused_by_hand {
             // This text is stored in the replicated state, so earlier rules keep theirs.
             let by = if self.genesis.rules.derives_modes() {
                 "by an operator or outside quorate"
@@ -158,14 +178,7 @@ impl TargetFacts<'_> {
     pub fn check_bounds(&self, (from, to): (DesiredState, DesiredState), own_step: Option<u32>) -> Verdict {
         let kind = &self.target.kind;
         if let TargetKind::Choice { values, .. } = kind {
-            let is_listed =
-                |state| values.iter().any(|choice| state == DesiredState::Chosen { choice: *choice });
-            if !is_listed(from) || !is_listed(to) {
-                return refuse(
-                    "bounds",
-                    format!("the current and the wanted value must each be one of {values:?}"),
-                );
-            }
+            return check_listed_choices(values, from, to);
         }
 
         // The other kinds have no numeric limits.
@@ -277,6 +290,15 @@ impl TargetFacts<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that both states are among the `values` that a choice target allows.
+fn check_listed_choices(values: &[ShortName], from: DesiredState, to: DesiredState) -> Verdict {
+    let is_listed = |state| values.iter().any(|choice| state == DesiredState::Chosen { choice: *choice });
+    if !is_listed(from) || !is_listed(to) {
+        return refuse("bounds", format!("the current and the wanted value must each be one of {values:?}"));
+    }
+    Ok(())
 }
 
 /// Checks that a proposer's grant includes this kind of change.

@@ -94,23 +94,12 @@ impl DatabaseAddress {
     fn parse_in(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConnectError> {
         let (address, query) = url.split_once('?').unwrap_or((url, ""));
 
-        // Collect all of libpq's known parameters, but pass only the supported ones on to sqlx.
-        let mut parameters = Parameters::new();
-        let mut for_sqlx = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if SUPPORTED_PARAMETERS.contains(&name) {
-                for_sqlx.push(pair);
-            } else if !OTHER_PARAMETERS.iter().any(|(other, _)| *other == name) {
-                return Err(ConnectError::UrlParameter(&SUPPORTED_PARAMETERS));
-            }
-            parameters.insert(name.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned());
-        }
+        let (mut parameters, mut for_sqlx) = split_query(query)?;
         add_defaults(&mut parameters, &variable);
 
         let parse =
             |pairs: &[&str]| format!("{address}?{}", pairs.join("&")).parse().map_err(ConnectError::Url);
-        let mut options: PgConnectOptions = parse(&for_sqlx)?;
+        let options: PgConnectOptions = parse(&for_sqlx)?;
         // With `hostaddr`, the host only names the server's certificate. sqlx replaces the host with that
         // address, so parse the URL again without it.
         for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
@@ -120,16 +109,7 @@ impl DatabaseAddress {
         let server_name =
             if is_unix_socket { options.get_host() } else { without_hostaddr.get_host() }.to_owned();
 
-        // libpq still accepts this old variable in place of `sslmode=require`.
-        if !parameters.contains_key("sslmode") && variable("PGREQUIRESSL").as_deref() == Some("1") {
-            options = options.ssl_mode(PgSslMode::Require);
-        }
-        // Without a user, libpq takes the system's. sqlx may find none.
-        let user = ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(variable);
-        let url_has_user = address.contains('@') || parameters.contains_key("user");
-        if !url_has_user && let Some(user) = user {
-            options = options.username(&user);
-        }
+        let options = apply_environment(options, address, &parameters, variable);
 
         let mut warnings = unhonoured_settings(&parameters);
         let tls = tls_settings(options.get_ssl_mode(), server_name, &parameters, &mut warnings);
@@ -189,6 +169,43 @@ impl DatabaseAddress {
             }
         }
     }
+}
+
+/// Returns all of libpq's parameters in a URL's query, decoded, and the `name=value` pairs that sqlx supports.
+/// Fails on a parameter that libpq does not have.
+fn split_query(query: &str) -> Result<(Parameters, Vec<&str>), ConnectError> {
+    let mut parameters = Parameters::new();
+    let mut for_sqlx = Vec::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if SUPPORTED_PARAMETERS.contains(&name) {
+            for_sqlx.push(pair);
+        } else if !OTHER_PARAMETERS.iter().any(|(other, _)| *other == name) {
+            return Err(ConnectError::UrlParameter(&SUPPORTED_PARAMETERS));
+        }
+        parameters.insert(name.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned());
+    }
+    Ok((parameters, for_sqlx))
+}
+
+/// Applies the environment variables that libpq reads and sqlx does not. `address` is the URL without its query.
+fn apply_environment(
+    mut options: PgConnectOptions,
+    address: &str,
+    parameters: &Parameters,
+    variable: impl Fn(&str) -> Option<String>,
+) -> PgConnectOptions {
+    // libpq still accepts this old variable in place of `sslmode=require`.
+    if !parameters.contains_key("sslmode") && variable("PGREQUIRESSL").as_deref() == Some("1") {
+        options = options.ssl_mode(PgSslMode::Require);
+    }
+    // Without a user, libpq takes the system's. sqlx may find none.
+    let user = ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(variable);
+    let url_has_user = address.contains('@') || parameters.contains_key("user");
+    if !url_has_user && let Some(user) = user {
+        options = options.username(&user);
+    }
+    options
 }
 
 /// Returns whether a rule of Postgres (28000) or of a pooler (08P01) refused a connection, and may accept the other kind. A failure of

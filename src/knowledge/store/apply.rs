@@ -176,24 +176,24 @@ async fn is_next_block(
 ) -> Result<bool, ApplyError> {
     let BlockHeader { height, digest, parent, .. } = *header;
     let diverged = |height, stored, got| Err(ApplyError::Diverged { what: "the block", height, stored, got });
-    // The block is not new, so it must equal the stored one.
-    if Height::ZERO < height && height <= newest.height {
+    let is_already_stored = Height::ZERO < height && height <= newest.height;
+    if is_already_stored {
         let stored = if height == newest.height {
             Some(newest.digest)
         } else {
             read_digest(connection, height).await?
         };
-        // A height has no row if it is in a gap or has expired.
         return match stored {
             Some(stored) if stored != digest => diverged(height, stored, digest),
+            // The block equals the stored one, or its height has no row because it is in a gap or has expired.
             Some(_) | None => Ok(false),
         };
     }
     if height != newest.height.next() {
         return Err(ApplyError::OutOfOrder { expected: newest.height.next(), got: height });
     }
-    // An empty database has no digest to compare the parent with.
-    if newest.height > Height::ZERO && parent != newest.digest {
+    let is_database_empty = newest.height == Height::ZERO;
+    if !is_database_empty && parent != newest.digest {
         return diverged(newest.height, newest.digest, parent);
     }
     Ok(true)

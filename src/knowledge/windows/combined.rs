@@ -111,23 +111,14 @@ pub(super) fn read(
     let reachable = matching.iter().filter(|series| series.freshness > Freshness::Unreachable);
     let interval = reachable.map(|series| series.interval).max();
 
-    // These increases count only in the window of their export, so an overdue series has none to give.
-    let is_counted_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
-
-    // READ-1, READ-2: unreachable series give no value by themselves. Overdue ones do only if no sample was
-    // lost.
-    let is_usable = match best_freshness {
-        None | Some(Freshness::Unreachable | Freshness::LongUnreachable) => false,
-        Some(Freshness::Overdue) => is_complete && !is_counted_once && !query.needs_sample,
-        Some(Freshness::Carried) => !query.needs_sample,
-        Some(Freshness::Sampled) => true,
-    };
-    if !is_usable {
+    if !gives_value(best_freshness, statistic, query, is_complete) {
         return ReportReading { is_complete, interval, ..ReportReading::default() };
     }
 
     // READ-1: a pooled mean or quantile counts an unreachable series for only one lookback.
-    series.retain(|series| series.freshness > Freshness::LongUnreachable || !is_pooled(indicator));
+    if is_pooled(indicator) {
+        series.retain(|series| series.freshness > Freshness::LongUnreachable);
+    }
     let count_with_unreachable = series.len();
 
     // A model must not learn from old values, so a rate omits unreachable series and becomes a bound.
@@ -139,7 +130,7 @@ pub(super) fn read(
 
     // For a window's own increases, only the freshest series count, and unreachable ones, which widen the
     // range.
-    if is_counted_once && query.increases == IncreaseMode::InWindow {
+    if statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow {
         series.retain(|series| {
             Some(series.freshness) == best_freshness || series.freshness <= Freshness::Unreachable
         });
@@ -156,6 +147,27 @@ pub(super) fn read(
         interval,
         increases,
         continuity: Continuity::default(),
+    }
+}
+
+/// Returns whether series give a value if the freshest of them has this freshness (READ-1, READ-2).
+/// `is_complete` is false if the replica may lack samples.
+fn gives_value(
+    best_freshness: Option<Freshness>,
+    statistic: Statistic,
+    query: Query,
+    is_complete: bool,
+) -> bool {
+    match best_freshness {
+        Some(Freshness::Sampled) => true,
+        Some(Freshness::Carried) => !query.needs_sample,
+        Some(Freshness::Overdue) => {
+            // These increases count only in the window of their export, so an overdue series has none to give.
+            let is_counted_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
+            is_complete && !is_counted_once && !query.needs_sample
+        }
+        // Unreachable series count only beside others.
+        None | Some(Freshness::Unreachable | Freshness::LongUnreachable) => false,
     }
 }
 
@@ -241,24 +253,30 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         high: join(one.high, other.high),
     };
     let certain_total = certain.filter_map(value).reduce(join_intervals);
-    let has_certain = certain_total.is_some();
-
-    // Add the overdue series one by one. `hull` is the smallest range that covers both of its arguments.
-    let total = certain_total.into_iter().chain(overdue).reduce(|so_far, next| {
-        let with_or_without = hull(join_intervals(so_far, next), so_far);
-        // If all series are overdue, any one of them may be the only one left.
-        if has_certain { with_or_without } else { hull(with_or_without, next) }
-    })?;
+    let total = widen_by_overdue(certain_total, overdue, join_intervals)?;
 
     // READ-6: a sum may count a renamed series twice. That does not apply to a window's increases, which are
     // separate events whichever process counted them.
     let counts_events = statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow;
-    let doubled = if indicator.combine == SeriesAggregation::Sum && !counts_events {
-        doubled_part(series, statistic, query)
-    } else {
-        Quantity::ZERO
-    };
+    let may_count_twice = indicator.combine == SeriesAggregation::Sum && !counts_events;
+    let doubled = if may_count_twice { doubled_part(series, statistic, query) } else { Quantity::ZERO };
     Some(Interval { low: total.low.minus(doubled), median: total.median.minus(doubled), ..total })
+}
+
+/// Returns a range that covers `certain_total` joined with any subset of the `overdue` values. Without a certain
+/// total, that subset is not empty. `join` adds two ranges, or takes their minimum or maximum.
+fn widen_by_overdue(
+    certain_total: Option<Interval>,
+    overdue: impl Iterator<Item = Interval>,
+    join: impl Fn(Interval, Interval) -> Interval,
+) -> Option<Interval> {
+    let has_certain = certain_total.is_some();
+    certain_total.into_iter().chain(overdue).reduce(|so_far, next| {
+        // `hull` is the smallest range that covers both of its arguments.
+        let with_or_without = hull(join(so_far, next), so_far);
+        // If all series are overdue, any one of them may be the only one left.
+        if has_certain { with_or_without } else { hull(with_or_without, next) }
+    })
 }
 
 /// Returns the mean or a quantile of the values of all series together, as a range that covers the result
@@ -444,20 +462,23 @@ fn diluted_mean(sum: Interval, count: u64, max_count: u64) -> Option<Interval> {
 fn pool<'a>(
     statistic: Statistic,
     series: impl Iterator<Item = &'a CombinedSeries>,
-    mut doubtful: u64,
+    doubtful: u64,
 ) -> Option<Interval> {
-    let is_mean = statistic == Statistic::Mean;
+    match statistic.quantile() {
+        Some(thousandths) => pool_quantile(thousandths, series, doubtful),
+        None => pool_mean(series, doubtful),
+    }
+}
+
+/// Returns the mean of the values of all these gauges, up-down counters and histograms, widened for `doubtful`
+/// further values.
+fn pool_mean<'a>(series: impl Iterator<Item = &'a CombinedSeries>, mut doubtful: u64) -> Option<Interval> {
     let mut sum = ZERO;
     let mut count = 0_u64;
-    let mut buckets = Buckets::default();
     let mut overdue_sum = Quantity::ZERO;
     let mut overdue_count = 0_u64;
-
-    // The highest quantile among the doubtful values. `None` means that it is unknown.
-    let mut doubtful_high = (doubtful == 0).then_some(Quantity::ZERO);
     for series in series {
-        // Gauges and up-down counters contribute only to a mean. Histograms contribute to both.
-        if is_mean && let CombinedValue::Level(level) = &series.value {
+        if let CombinedValue::Level(level) = &series.value {
             sum = sum.plus(with_doubt(level.sum, level, level.samples));
             count = count.saturating_add(level.samples);
             if let LevelDoubt::Gauge { sum, samples, .. } = level.doubt {
@@ -465,49 +486,58 @@ fn pool<'a>(
                 overdue_count = overdue_count.saturating_add(samples);
             }
         }
-        let Some(CombinedGrowth { values: Some(values), .. }) = growth_of(series) else { continue };
-        let high = values.sum.plus(values.doubtful_sum.max(Quantity::ZERO));
-        sum = sum.plus(Interval { high, ..Interval::point(values.sum) });
-        count = count.saturating_add(values.count);
-        doubtful = doubtful.saturating_add(values.doubtful_count);
-        if let Some(thousandths) = statistic.quantile() {
-            if values.doubtful_count > 0 {
-                doubtful_high = match (doubtful_high, values.doubtful_quantile(thousandths)) {
-                    (Some(so_far), Some(own)) => Some(so_far.max(own)),
-                    (None, _) | (_, None) => None,
-                };
-            }
-            buckets = buckets.merge(&values.buckets);
+        if let Some(values) = histogram_values(series) {
+            let high = values.sum.plus(values.doubtful_sum.max(Quantity::ZERO));
+            sum = sum.plus(Interval { high, ..Interval::point(values.sum) });
+            count = count.saturating_add(values.count);
+            doubtful = doubtful.saturating_add(values.doubtful_count);
         }
     }
-
-    // Without any certain value, there is at most an upper bound.
     if count == 0 {
-        if doubtful == 0 {
-            return None;
-        }
-        return match doubtful_high {
-            Some(high) if !is_mean => Some(Interval { high, ..ZERO }),
-            Some(_) | None => Some(ZERO.without_upper_bound()),
-        };
+        // Doubtful values alone could have any mean.
+        return (doubtful > 0).then(|| ZERO.without_upper_bound());
     }
-    let count_with_doubtful = count.saturating_add(doubtful);
-    match statistic.quantile() {
-        Some(thousandths) => {
-            let (low, high) = buckets.quantile_range(thousandths, count_with_doubtful)?;
-            // The quantile of a union is at most the highest of its parts.
-            let limit = match (doubtful_high, buckets.quantile_range(thousandths, count)) {
-                (Some(doubtful_high), Some((_, certain_high))) => doubtful_high.max(certain_high),
-                (None, _) | (_, None) => high,
+    let mean = diluted_mean(sum, count, count.saturating_add(doubtful))?;
+    // Widen the range to the mean that includes the gauges' overdue senders.
+    let with_overdue = sum.median.plus(overdue_sum).divided_by(count.saturating_add(overdue_count))?;
+    Some(hull(mean, Interval::point(with_overdue)))
+}
+
+/// Returns a quantile of the values of all these histograms, widened for `doubtful` further values.
+fn pool_quantile<'a>(
+    thousandths: u64,
+    series: impl Iterator<Item = &'a CombinedSeries>,
+    mut doubtful: u64,
+) -> Option<Interval> {
+    let mut count = 0_u64;
+    let mut buckets = Buckets::default();
+    // The highest quantile among the doubtful values. It is unknown (`None`) for those of the caller.
+    let mut doubtful_high = (doubtful == 0).then_some(Quantity::ZERO);
+    for values in series.filter_map(histogram_values) {
+        count = count.saturating_add(values.count);
+        buckets = buckets.merge(&values.buckets);
+        if values.doubtful_count > 0 {
+            doubtful = doubtful.saturating_add(values.doubtful_count);
+            doubtful_high = match (doubtful_high, values.doubtful_quantile(thousandths)) {
+                (Some(so_far), Some(own)) => Some(so_far.max(own)),
+                (None, _) | (_, None) => None,
             };
-            Some(Interval::from_bounds(low, high.min(limit).max(low)))
-        }
-        None => {
-            let mean = diluted_mean(sum, count, count_with_doubtful)?;
-            // Widen the range to the mean that includes the gauges' overdue senders.
-            let with_overdue =
-                sum.median.plus(overdue_sum).divided_by(count.saturating_add(overdue_count))?;
-            Some(hull(mean, Interval::point(with_overdue)))
         }
     }
+    if count == 0 {
+        // Doubtful values alone give at most an upper bound.
+        let bound = doubtful_high.map_or(ZERO.without_upper_bound(), |high| Interval { high, ..ZERO });
+        return (doubtful > 0).then_some(bound);
+    }
+    let (low, high) = buckets.quantile_range(thousandths, count.saturating_add(doubtful))?;
+    // The quantile of a union is at most the highest of its parts.
+    let limit = match (doubtful_high, buckets.quantile_range(thousandths, count)) {
+        (Some(doubtful_high), Some((_, certain_high))) => doubtful_high.max(certain_high),
+        (None, _) | (_, None) => high,
+    };
+    Some(Interval::from_bounds(low, high.min(limit).max(low)))
+}
+
+fn histogram_values(series: &CombinedSeries) -> Option<&NewestValues> {
+    growth_of(series)?.values.as_ref()
 }

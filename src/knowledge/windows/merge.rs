@@ -267,22 +267,7 @@ impl<'a> CountedReports<'a> {
                 if !self.is_usable_for_selector(group, selector) {
                     continue;
                 }
-                let is_outlying = match (merged, indexed.indicator_value(indicator, IncreaseMode::InWindow)) {
-                    (MergeOutcome::Value(interval), Some(value)) => is_outside_tolerance(interval, value),
-                    // MERGE-19: a report without the counter counts as an increase of zero.
-                    (MergeOutcome::Value(value), None)
-                        if self.rules.tracks_senders()
-                            && indicator.statistic == Statistic::Increase
-                            && value.low <= Quantity::ZERO =>
-                    {
-                        false
-                    }
-                    // A missing value is a disagreement only if the report claims to have missed nothing.
-                    (MergeOutcome::Value(_), None) => indexed.proves_no_samples(selector),
-                    (MergeOutcome::NoSamples, value) => value.is_some(),
-                    (MergeOutcome::Unknown, _) => false,
-                };
-                if is_outlying
+                if self.disagrees(indexed, indicator, merged)
                     && !outlying.contains(&index)
                     && !self.is_explained_by_uneven_telemetry(group, indexed, selector)
                 {
@@ -291,6 +276,23 @@ impl<'a> CountedReports<'a> {
             }
         }
         outlying.into_iter().map(|index| self.distinct[index]).collect()
+    }
+
+    /// Returns whether a report's value of the indicator differs significantly from the `merged` one.
+    fn disagrees(&self, report: &IndexedReport<'_>, indicator: &Indicator, merged: MergeOutcome) -> bool {
+        match (merged, report.indicator_value(indicator, IncreaseMode::InWindow)) {
+            (MergeOutcome::Value(merged), Some(own)) => is_outside_tolerance(merged, own),
+            (MergeOutcome::Value(merged), None) => {
+                // MERGE-19: under rules 4, a report without the counter counts as an increase of zero.
+                let counts_as_zero =
+                    self.rules.tracks_senders() && indicator.statistic == Statistic::Increase;
+                let agrees_on_zero = counts_as_zero && merged.low <= Quantity::ZERO;
+                // A missing value is a disagreement only if the report claims to have missed nothing.
+                !agrees_on_zero && report.proves_no_samples(&indicator.selector)
+            }
+            (MergeOutcome::NoSamples, own) => own.is_some(),
+            (MergeOutcome::Unknown, _) => false,
+        }
     }
 
     /// Returns whether a report's deviation from the merged value could be caused by its replica receiving
@@ -368,33 +370,45 @@ impl<'a> CountedReports<'a> {
         let mut summaries = Vec::new();
         // All summaries are sorted by key, so one pass over them visits each series once.
         while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::peek_key).min() {
-            let source = Some(&key.source);
-            summaries.clear();
-            let mut without_series = 0;
-            for cursor in &mut cursors {
-                let summary = cursor.take_if_next(key).filter(|summary| !summary.is_awaiting_sample());
-                let group = cursor.group;
-                if !self.is_usable_for_source(group.missed, source) {
-                    continue;
-                }
-                match summary {
-                    // MERGE-14: a partial series gives only a bound, so it does not count.
-                    Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
-                    Some(summary) => summaries.push((summary, group.reports)),
-                    // MERGE-12: a report with an earlier selection proves nothing about a series outside it.
-                    None if group.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
-                    // MERGE-11: a missing series counts as "no samples" only if no samples can still be in
-                    // flight.
-                    None if cursor.indexed.is_complete(source) => without_series += group.reports,
-                    None => {}
-                }
-            }
+            let without_series = self.take_series(key, &mut cursors, &mut summaries);
             let statistics = self.merge_statistics(&summaries, without_series, &mut values);
             if !statistics.is_empty() {
                 merged.push((key.clone(), statistics));
             }
         }
         merged.into_iter().collect()
+    }
+
+    /// Advances the cursors past the series `key`. Replaces `summaries` with the summaries of it that count, each
+    /// with its number of reports. Returns the number of reports that prove that the series had no samples.
+    fn take_series<'c>(
+        &self,
+        key: &SeriesKey,
+        cursors: &mut [SeriesCursor<'c, '_>],
+        summaries: &mut Vec<(&'c SeriesSummary, usize)>,
+    ) -> usize {
+        let source = Some(&key.source);
+        summaries.clear();
+        let mut without_series = 0;
+        for cursor in cursors {
+            let summary = cursor.take_if_next(key).filter(|summary| !summary.is_awaiting_sample());
+            let group = cursor.group;
+            if !self.is_usable_for_source(group.missed, source) {
+                continue;
+            }
+            match summary {
+                // MERGE-14: a partial series gives only a bound, so it does not count.
+                Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
+                Some(summary) => summaries.push((summary, group.reports)),
+                // MERGE-12: a report with an earlier selection proves nothing about a series outside it.
+                None if group.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
+                // MERGE-11: a missing series counts as "no samples" only if no samples can still be in
+                // flight.
+                None if cursor.indexed.is_complete(source) => without_series += group.reports,
+                None => {}
+            }
+        }
+        without_series
     }
 
     /// Merges each statistic of one series. `summaries` pairs each summary with the number of reports that

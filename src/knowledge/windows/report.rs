@@ -258,35 +258,49 @@ impl<'a> IndexedReport<'a> {
         }
 
         // The rest applies to rules 1 to 3.
-        let Indicator { selector, statistic, .. } = indicator;
+        let selector = &indicator.selector;
         let selected = self.series.matching_values(selector);
         let awaited = self.awaited.series.matching_values(selector);
-        let compute = || {
-            let mut value = combine_series(self.rules, indicator, &selected)?;
-            // MERGE-14: since rules 3, a value from a report that may lack samples is only a bound.
-            let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_no_samples(selector);
-            // MERGE-17: awaited series did not export in this window. Their last value is used instead, but a
-            // quantile has none, and an increase that is summed over windows must count only once.
-            let uses_awaited = match statistic {
-                Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
-                Statistic::Increase => increases == IncreaseMode::Newest,
-                Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
-            };
-            if uses_awaited && self.awaited.may_be_incomplete_for(selector) {
-                value = combine_with_awaited(self.rules, indicator, &selected, &awaited)?;
-            }
-            // These values must cover every sender, so a series that was never received makes them a bound.
-            let needs_every_sender = uses_awaited || increases == IncreaseMode::Rate;
-            if needs_every_sender && self.awaited.may_have_unreceived_series(selector) {
-                is_exact = false;
-            }
-            Some(if is_exact { value } else { to_one_sided_interval(value, indicator) })
-        };
+        let compute = || self.value_before_rules_4(indicator, increases, &selected, &awaited);
         let (_, max_candidates) = selected.clone().chain(awaited.clone()).size_hint();
         if max_candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
             return compute();
         }
         *self.cache.borrow_mut().entry((indicator.clone(), increases)).or_insert_with(compute)
+    }
+
+    /// Computes an indicator's value under rules 1 to 3, from its `selected` series, which exported in this window,
+    /// and its `awaited` series, which did not.
+    fn value_before_rules_4<'s>(
+        &self,
+        indicator: &Indicator,
+        increases: IncreaseMode,
+        selected: &(impl Iterator<Item = &'s SeriesSummary> + Clone),
+        awaited: &(impl Iterator<Item = &'s SeriesSummary> + Clone),
+    ) -> Option<Interval> {
+        let Indicator { selector, statistic, .. } = indicator;
+        let mut value = combine_series(self.rules, indicator, selected)?;
+        // MERGE-17: an awaited series contributes its last value. But a quantile has none, and an increase that
+        // is summed over windows must count only once.
+        let uses_awaited = match statistic {
+            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
+            Statistic::Increase => increases == IncreaseMode::Newest,
+            Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
+        };
+        if uses_awaited && self.awaited.may_be_incomplete_for(selector) {
+            value = combine_with_awaited(self.rules, indicator, selected, awaited)?;
+        }
+
+        // MERGE-14: since rules 3, a value from a report that may lack samples is only a bound.
+        let may_lack_samples = self.rules.partial_values_are_bounds() && !self.proves_no_samples(selector);
+        // So is a value that must cover every sender, if a series was never received.
+        let needs_every_sender = uses_awaited || increases == IncreaseMode::Rate;
+        let may_lack_sender = needs_every_sender && self.awaited.may_have_unreceived_series(selector);
+        Some(if may_lack_samples || may_lack_sender {
+            to_one_sided_interval(value, indicator)
+        } else {
+            value
+        })
     }
 }
 

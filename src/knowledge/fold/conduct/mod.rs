@@ -640,6 +640,27 @@ impl ConductState {
     /// Carries the conduct state over to the next epoch (COND-G5). Each key that stays keeps its record. What
     /// replicas observed about their peers is cleared, and a running drill ends.
     pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
+        self.records = self.records_for_next_epoch(before, after);
+        self.size = after.committee.size();
+        self.observers = vec![ObserverRecord::default(); self.size.replicas()];
+        let is_standby_root = self.standby.start_next_epoch(after.committee.root());
+        if !is_standby_root {
+            // COND-M1: any other root may change the replicas that the pending votes refer to.
+            self.motions = PendingOperatorVotes::default();
+        }
+        self.end_drill(DrillEnd::EpochEnded);
+        self.drill_cooldown = 0;
+        // Recompute the responses, because the new committee may tolerate fewer faults.
+        let mut unreported_facts = Vec::new();
+        self.update_responses(&mut unreported_facts);
+    }
+
+    /// Returns a record for each replica of the next committee: its own if its key stays, or else an inherited one.
+    fn records_for_next_epoch(
+        &self,
+        before: EpochContext<'_>,
+        after: EpochContext<'_>,
+    ) -> Vec<ReplicaRecord> {
         let is_retired = |(index, key): &(ReplicaIndex, &PublicKey)| {
             after.committee.index_of(key).is_none() && before.operators.owner_of(*index).is_some()
         };
@@ -661,18 +682,6 @@ impl ConductState {
             let former = retired.remove(position);
             self.records[former.as_usize()].for_replacement_key()
         };
-        self.records = after.committee.iter().map(record_for).collect();
-        self.size = after.committee.size();
-        self.observers = vec![ObserverRecord::default(); self.size.replicas()];
-        let is_standby_root = self.standby.start_next_epoch(after.committee.root());
-        if !is_standby_root {
-            // COND-M1: any other root may change the replicas that the pending votes refer to.
-            self.motions = PendingOperatorVotes::default();
-        }
-        self.end_drill(DrillEnd::EpochEnded);
-        self.drill_cooldown = 0;
-        // Recompute the responses, because the new committee may tolerate fewer faults.
-        let mut unreported_facts = Vec::new();
-        self.update_responses(&mut unreported_facts);
+        after.committee.iter().map(record_for).collect()
     }
 }

@@ -43,13 +43,7 @@ impl ConductState {
         operators: &Operators,
         log: &EvidenceLog,
     ) -> Option<ConductCase> {
-        // For each observer, the counts that it has reported about this replica.
-        let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (observer, observer_record) in self.size.indices().zip(&self.observers) {
-            for (_, counter, count) in observer_record.totals.iter().filter(|(peer, ..)| *peer == replica) {
-                observed.entry(observer).or_default().insert(counter, count);
-            }
-        }
+        let observed = self.counts_by_observer(replica);
         let merge_counts = |counter: &ConductCounter| {
             let mut counts: Vec<u64> =
                 observed.values().filter_map(|counts| counts.get(counter).copied()).collect();
@@ -58,14 +52,6 @@ impl ConductState {
             Some((*counter, *counts.get(self.size.max_faults())?))
         };
 
-        // One proof of each kind is enough, and keeps the document small.
-        let mut included_kinds = BTreeSet::new();
-        let against_replica = log.iter().filter(|proven| proven.offender == replica);
-        let proofs = against_replica.filter(|proven| included_kinds.insert(proven.kind));
-        let to_document = |proven: ProvenOffence<'_>| {
-            let verified = VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?;
-            String::from_utf8(verified.to_json()).ok()
-        };
         Some(ConductCase {
             v: 1,
             cluster: committee.cluster(),
@@ -77,8 +63,22 @@ impl ConductState {
             merged: ConductCounter::VARIANTS.iter().filter_map(merge_counts).collect(),
             observed,
             reach: self.reachability(),
-            proofs: proofs.filter_map(to_document).collect(),
+            proofs: proof_of_each_kind(replica, log, committee),
         })
+    }
+
+    /// Returns, for each observer, the counts that it has reported about this replica.
+    fn counts_by_observer(
+        &self,
+        replica: ReplicaIndex,
+    ) -> BTreeMap<ReplicaIndex, BTreeMap<ConductCounter, u64>> {
+        let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for (observer, observer_record) in self.size.indices().zip(&self.observers) {
+            for (_, counter, count) in observer_record.totals.iter().filter(|(peer, ..)| *peer == replica) {
+                observed.entry(observer).or_default().insert(counter, count);
+            }
+        }
+        observed
     }
 
     /// Returns whether this evidence is still retained in the offender's conduct record (COND-G6).
@@ -101,4 +101,16 @@ impl ConductState {
                 .collect(),
         )
     }
+}
+
+/// Returns the JSON of the first logged proof of each kind against the replica. More would only enlarge its case.
+fn proof_of_each_kind(replica: ReplicaIndex, log: &EvidenceLog, committee: &Committee) -> Vec<String> {
+    let mut included_kinds = BTreeSet::new();
+    let against_replica = log.iter().filter(|proven| proven.offender == replica);
+    let first_of_each_kind = against_replica.filter(|proven| included_kinds.insert(proven.kind));
+    let to_json = |proven: ProvenOffence<'_>| {
+        let verified = VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?;
+        String::from_utf8(verified.to_json()).ok()
+    };
+    first_of_each_kind.filter_map(to_json).collect()
 }

@@ -60,26 +60,7 @@ impl PresignedRootQueue {
         });
         let next = verify(predecessor)?;
         let committee = next.committee();
-        let keys = |committee: &Committee| Vec::from_iter(committee.iter().map(|(_, key)| *key));
-
-        // A standby root takes effect unattended, so it may not change the replicas or the rules.
-        if keys(committee) != keys(predecessor.committee)
-            || next.root().recovery.is_some()
-            || next.root().rules != Some(in_force.genesis.rules.number())
-        {
-            return Err(RootRefusal::Standby(
-                "it must have the same replicas and rules as the previous root",
-            ));
-        }
-        if committee.protocol() == predecessor.committee.protocol() {
-            return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
-        }
-        if committee.protocol() == Protocol::ChainedHotStuff {
-            return Err(RootRefusal::Standby(
-                "the root would never take effect, because no threat level recommends its consensus \
-                 protocol",
-            ));
-        }
+        check_only_protocol_changes(&next, predecessor)?;
         Ok(StandbyRootSummary {
             epoch: committee.epoch(),
             protocol: committee.protocol(),
@@ -124,4 +105,29 @@ impl PresignedRootQueue {
         }
         is_first
     }
+}
+
+/// Checks that a standby root switches to another usable protocol. It takes effect unattended, so it may not
+/// change the replicas or the rules, nor be a recovery.
+fn check_only_protocol_changes(
+    next: &VerifiedRoot,
+    predecessor: EpochContext<'_>,
+) -> Result<(), RootRefusal> {
+    let committee = next.committee();
+    let keys = |committee: &Committee| Vec::from_iter(committee.iter().map(|(_, key)| *key));
+    let has_same_replicas = keys(committee) == keys(predecessor.committee);
+    let has_same_rules = next.root().rules == Some(predecessor.genesis.rules.number());
+    if !has_same_replicas || !has_same_rules || next.root().recovery.is_some() {
+        return Err(RootRefusal::Standby("it must have the same replicas and rules as the previous root"));
+    }
+    if committee.protocol() == predecessor.committee.protocol() {
+        return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
+    }
+    if committee.protocol() == Protocol::ChainedHotStuff {
+        return Err(RootRefusal::Standby(
+            "the root would never take effect, because no threat level recommends its consensus \
+                 protocol",
+        ));
+    }
+    Ok(())
 }

@@ -9,7 +9,7 @@ use super::{OperatorState, initial_pattern_controls};
 use crate::{fold::target_controls::TargetControls, log::refusal::OperatorRefusal};
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{display_name, is_stand_in},
+    pattern::{Pattern, display_name, is_stand_in},
     policy::Target,
     root::Operators,
 };
@@ -39,27 +39,35 @@ impl OperatorState {
     /// and removed patterns from which it takes over names, and the stops of all targets.
     pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis, operators: &Operators) {
         let mut previous = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
-        // The stops for a pattern's future members are stored like those of a removed target, under a
-        // placeholder ID (the pattern's stand-in).
-        let stopped_patterns = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
-        let stopped_patterns =
-            Vec::from_iter(stopped_patterns.map(|(id, stops)| (display_name(id), stops.clone())));
-        let new_patterns =
-            || genesis.patterns().iter().filter(|pattern| !previous.contains_key(pattern.name()));
-        for (name, stops) in stopped_patterns {
-            for pattern in new_patterns().filter(|pattern| pattern.may_overlap(&name)) {
-                self.removed
-                    .stop_future_members(pattern, genesis.rules, |controls| stops.add_to(controls, |_| true));
-            }
-        }
-        for pattern in new_patterns() {
+        let is_new = |pattern: &&Pattern| !previous.contains_key(pattern.name());
+        let new_patterns = Vec::from_iter(genesis.patterns().iter().filter(is_new));
+        self.inherit_stops_of_overlapping_patterns(&new_patterns, genesis);
+        for pattern in new_patterns {
+            let may_stop = |by| operators.scope_of(by).overlaps(pattern.name());
             self.removed.stop_future_members(pattern, genesis.rules, |controls| {
-                self.stops_of_all.add_to(controls, |by| operators.scope_of(by).overlaps(pattern.name()));
+                self.stops_of_all.add_to(controls, may_stop);
             });
         }
         // A pattern that stays keeps its bound keys.
         previous.retain(|name, _| genesis.pattern(name).is_some());
         self.patterns.extend(previous);
+    }
+
+    /// Copies the stops of each stopped pattern, present or removed, to the new patterns that may cover its names.
+    fn inherit_stops_of_overlapping_patterns(&mut self, new_patterns: &[&Pattern], genesis: &Genesis) {
+        // The stops for a pattern's future members are stored like those of a removed target, under a
+        // placeholder ID (the pattern's stand-in).
+        let stopped_patterns = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
+        let stopped_patterns =
+            Vec::from_iter(stopped_patterns.map(|(id, stops)| (display_name(id), stops.clone())));
+        let from_any_operator = |_| true;
+        for (name, stops) in stopped_patterns {
+            for pattern in new_patterns.iter().filter(|pattern| pattern.may_overlap(&name)) {
+                self.removed.stop_future_members(pattern, genesis.rules, |controls| {
+                    stops.add_to(controls, from_any_operator);
+                });
+            }
+        }
     }
 
     /// Sets the agent keys and inherited stops of a target that was added or changed. The target is either a
@@ -72,20 +80,13 @@ impl OperatorState {
         genesis: &Genesis,
         operators: &Operators,
     ) {
-        let is_new = former.is_none();
-        let may_stop = |by| operators.scope_of(by).covers(&target.id);
-
-        // A new target whose name a pattern covers gets the stops for that pattern's future members.
-        if is_new
-            && let Some(pattern) = genesis.covering_pattern(&target.id)
-            && let Some(stops) = self.removed.0.get(&pattern.stand_in_id()).cloned()
-            && let Some(controls) = self.target_mut(index)
-        {
-            stops.add_to(controls, may_stop);
+        let pattern = target.pattern().and_then(|name| genesis.pattern(name));
+        if former.is_none() {
+            self.inherit_stops(index, target, genesis, operators, pattern.is_some());
         }
 
         // A member has exactly the keys of its pattern.
-        if let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) {
+        if let Some(pattern) = pattern {
             let keys = self.pattern_keys(pattern.name());
             if let Some(controls) = self.target_mut(index) {
                 controls.replace_keys(&keys);
@@ -93,17 +94,36 @@ impl OperatorState {
             return;
         }
 
-        // A new row inherits each stop of all targets.
-        if is_new && let Some(controls) = self.targets.get_mut(index) {
-            self.stops_of_all.add_to(Arc::make_mut(controls), may_stop);
-        }
-        // A row that replaces a member keeps the pattern's keys only if its own key is among them.
         let was_member = former.and_then(Target::pattern).is_some();
         if was_member
             && let Some(controls) = self.target_mut(index)
             && !controls.is_bound(target.agent.id())
         {
+            // The row replaces a member, and its own key is not among those of the member's pattern.
             controls.replace_keys(&[target.agent]);
+        }
+    }
+
+    /// Gives a new target the stops that were made for targets of its name before it existed.
+    fn inherit_stops(
+        &mut self,
+        index: usize,
+        target: &Target,
+        genesis: &Genesis,
+        operators: &Operators,
+        is_member: bool,
+    ) {
+        let may_stop = |by| operators.scope_of(by).covers(&target.id);
+        // A target whose name a pattern covers gets the stops for that pattern's future members.
+        if let Some(pattern) = genesis.covering_pattern(&target.id)
+            && let Some(stops) = self.removed.0.get(&pattern.stand_in_id()).cloned()
+            && let Some(controls) = self.target_mut(index)
+        {
+            stops.add_to(controls, may_stop);
+        }
+        // A row inherits each stop of all targets directly, and a member only through its pattern.
+        if !is_member && let Some(controls) = self.targets.get_mut(index) {
+            self.stops_of_all.add_to(Arc::make_mut(controls), may_stop);
         }
     }
 

@@ -42,16 +42,7 @@ impl OperatorState {
         let mut first_unseen_refusal = None;
         for target in self.select_for_resume(targets, operator, parties)? {
             let is_owner = operator.owner == target.owner;
-            let mut stops = BTreeSet::new();
-            let mut unseen_refusal = None;
-            // The target's owner may lift any stop. Other operators may lift only their own.
-            for (by, stop) in target.stops.iter().filter(|(by, _)| is_owner || **by == operator.key.id()) {
-                if seen.get(by).is_some_and(|seen| *seen >= stop.counter) {
-                    stops.insert(*by);
-                } else {
-                    unseen_refusal = Some(stopped_later_refusal(target.id, *by, parties.operators));
-                }
-            }
+            let (stops, unseen_refusal) = liftable_stops(&target, seen, operator, parties.operators);
             // FOLD-S10: the owner may also resume a target that is not stopped, to end its backoff or halt.
             let resumes_without_stop = target.is_resumable && is_owner && target.stops.is_empty();
             if !stops.is_empty() || resumes_without_stop {
@@ -138,6 +129,28 @@ impl OperatorState {
                 || self.removed.0.values().any(|target| target.stops.contains_key(by))
         });
     }
+}
+
+/// Returns the operators whose stops of the target `operator` may lift and has `seen`. If it has not seen one
+/// that it may lift, also returns the refusal that names that stop.
+fn liftable_stops(
+    target: &Selected<'_>,
+    seen: &BTreeMap<KeyId, u64>,
+    operator: &Operator,
+    operators: &Operators,
+) -> (BTreeSet<KeyId>, Option<OperatorRefusal>) {
+    // The target's owner may lift any stop. Other operators may lift only their own.
+    let may_lift = |by: &KeyId| operator.owner == target.owner || *by == operator.key.id();
+    let mut stops = BTreeSet::new();
+    let mut unseen_refusal = None;
+    for (by, stop) in target.stops.iter().filter(|(by, _)| may_lift(by)) {
+        if seen.get(by).is_some_and(|seen| *seen >= stop.counter) {
+            stops.insert(*by);
+        } else {
+            unseen_refusal = Some(stopped_later_refusal(target.id, *by, operators));
+        }
+    }
+    (stops, unseen_refusal)
 }
 
 fn stopped_later_refusal(target: &TargetId, by: KeyId, operators: &Operators) -> OperatorRefusal {

@@ -7,7 +7,7 @@ use quorate_documents::{
     genesis::Genesis,
     observation::combined::overdue_after,
     policy::{
-        Condition, Statistic,
+        Condition, Indicator, Statistic,
         expression::{Expression, ExpressionStep},
     },
     reading::IndicatorReading,
@@ -28,31 +28,49 @@ pub(in crate::fold) fn align(
         next_additional = additional.end;
         let Condition::Expression { expression, others, .. } = &policy.condition else { continue };
         let inputs = std::iter::once((index, &policy.indicator)).chain(additional.zip(others));
-        let counters = Vec::from_iter(inputs.enumerate().filter_map(|(input, (index, indicator))| {
-            if indicator.statistic != Statistic::Increase {
-                return None;
-            }
-            let interval = histories[index].learned_interval();
-            let period = interval.max(genesis.parameters.window);
-            // An interval of zero is not known yet, so that counter is left out.
-            (interval > Millis::ZERO).then_some(Counter { input, index, period })
-        }));
+        let counters = counters_with_known_interval(inputs, histories, genesis);
         for counter in &counters {
             let slower = counters.iter().filter(|other| {
                 other.period > overdue_after(counter.period)
                     && compares(expression, [counter.input, other.input])
             });
-            if let Some(longest) = slower.map(|other| other.period.as_millis()).max()
-                && let IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. } =
-                    &mut readings[counter.index]
-                && !value.is_unbounded()
-            {
-                // Only the upper end moves, so a wrong interval cannot make the expression true.
-                let scaled = value.high.times(i64::try_from(longest).unwrap_or(i64::MAX));
-                value.high = value.high.max(scaled.divided_by(counter.period.as_millis()).unwrap_or(scaled));
+            if let Some(longest) = slower.map(|other| other.period).max() {
+                widen_to_period(&mut readings[counter.index], counter.period, longest);
             }
         }
     }
+}
+
+/// Returns the inputs of an expression that are increases, if their export interval is known. `inputs` has each
+/// input's index among the readings, and its indicator.
+fn counters_with_known_interval<'a>(
+    inputs: impl Iterator<Item = (usize, &'a Indicator)>,
+    histories: &[IndicatorHistory],
+    genesis: &Genesis,
+) -> Vec<Counter> {
+    let mut counters = Vec::new();
+    for (input, (index, indicator)) in inputs.enumerate() {
+        if indicator.statistic != Statistic::Increase {
+            continue;
+        }
+        let interval = histories[index].learned_interval();
+        let is_known = interval > Millis::ZERO;
+        if is_known {
+            counters.push(Counter { input, index, period: interval.max(genesis.parameters.window) });
+        }
+    }
+    counters
+}
+
+/// Raises the upper end of an increase over `period` to what it would be over `longer_period`. The lower end
+/// stays, so a wrong interval cannot make an expression true.
+fn widen_to_period(reading: &mut IndicatorReading, period: Millis, longer_period: Millis) {
+    let (IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }) = reading else { return };
+    if value.is_unbounded() {
+        return;
+    }
+    let scaled = value.high.times(i64::try_from(longer_period.as_millis()).unwrap_or(i64::MAX));
+    value.high = value.high.max(scaled.divided_by(period.as_millis()).unwrap_or(scaled));
 }
 
 struct Counter {

@@ -44,7 +44,7 @@ use crate::{
         tracking::{ObservationTime, PlanWithdrawal, TargetTrackingState, TargetView},
     },
     log::change::TargetUpdate,
-    windows::restraints::TargetBlockers,
+    windows::{restraints::TargetBlockers, snapshot::RecentPlan},
 };
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION},
@@ -52,7 +52,7 @@ use quorate_documents::{
     receipt::{Receipt, ReceiptOutcome, Refusal},
     state_report::{TargetObservation, TargetReadResult},
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// A change to a target's state that no plan caused.
 #[derive(Clone, Debug)]
@@ -145,26 +145,35 @@ impl TargetRecord {
         let shows_plan_outcome =
             observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_persistent();
         let manual_change = state.and_then(|state| self.record_observed_state(state, when, genesis));
-        let is_applied =
-            shows_plan_outcome && self.newest.as_ref().map(|plan| plan.document().desired) == state;
-        if is_applied && let Some(withdrawal) = &mut self.tracking.withdrawal {
-            // An agent has applied the withdrawn plan after all.
+        if shows_plan_outcome {
+            self.settle_withdrawal(state, when, genesis);
+        }
+        match manual_change {
+            Some(ManualChange { fact, setback_for }) => (fact, setback_for),
+            None => (state.map_or(TargetUpdate::Readable, TargetUpdate::Observed), None),
+        }
+    }
+
+    /// Settles whether a withdrawn plan was applied, from the `state` that an agent has since found (FOLD-S8). Does
+    /// nothing if the newest plan was not withdrawn.
+    fn settle_withdrawal(&mut self, state: Option<DesiredState>, when: ObservationTime, genesis: &Genesis) {
+        let is_applied = self.newest.as_ref().map(|plan| plan.document().desired) == state;
+        let Some(withdrawal) = &mut self.tracking.withdrawal else { return };
+        if is_applied {
             withdrawal.is_confirmed = true;
             self.update_late_plan_time(when, genesis);
             if let Some(plan) = self.state.recent_plans.last_mut() {
                 plan.applied = true;
             }
-        } else if shows_plan_outcome && let Some(withdrawal) = self.tracking.withdrawal.take() {
-            // The withdrawn plan was not applied, so it counts towards no limit.
+        } else {
+            let was_agent_silent = !withdrawal.was_unreadable;
+            self.tracking.withdrawal = None;
+            // A plan that was not applied counts towards no limit.
             self.state.recent_plans.pop_if(|plan| !plan.applied);
-            if !withdrawal.was_unreadable {
-                // The agent was merely silent, so the target itself is not failing.
+            if was_agent_silent {
+                // The target itself is not failing.
                 self.tracking.clear_backoff();
             }
-        }
-        match manual_change {
-            Some(ManualChange { fact, setback_for }) => (fact, setback_for),
-            None => (state.map_or(TargetUpdate::Readable, TargetUpdate::Observed), None),
         }
     }
 
@@ -189,17 +198,21 @@ impl TargetRecord {
         self.tracking.as_of = self.tracking.as_of.max(when.stated);
         self.tracking.unreadable_since = None;
 
-        // The rest concerns only the newest plan.
-        if receipt.plan != self.state.newest_plan {
-            return manual_change;
+        if receipt.plan == self.state.newest_plan {
+            self.track_newest_plan_outcome(receipt, when, genesis);
         }
+        manual_change
+    }
+
+    /// Ends the wait for the newest plan's receipt, and clears or extends the target's backoff by its outcome.
+    fn track_newest_plan_outcome(&mut self, receipt: &Receipt, when: ObservationTime, genesis: &Genesis) {
         if receipt.outcome == (ReceiptOutcome::Applied {}) {
             self.update_late_plan_time(when, genesis);
         }
         let tracking = &mut self.tracking;
         tracking.withdraw_at = None;
         tracking.withdrawal = None;
-        if is_in_force {
+        if matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {}) {
             tracking.clear_backoff();
             // FOLD-S6: the events that the policy has counted so far must not trigger another plan.
             if let Some(plan) = self.state.recent_plans.last()
@@ -211,7 +224,6 @@ impl TargetRecord {
         } else if receipt.outcome == (ReceiptOutcome::Refused { why: Refusal::TargetFailed }) {
             tracking.back_off(when.agreed, genesis);
         }
-        manual_change
     }
 
     /// Changes the recorded time of the newest plan to the time at which it was applied, if it was applied
@@ -272,16 +284,18 @@ impl TargetRecord {
         let is_plan_result = has_unanswered_plan && self.newest_plan_requests(to);
         self.set_state(to, when);
 
+        if is_plan_result {
+            return None;
+        }
         // FOLD-S4: a first observation can show a manual pause, even if it equals the declared state.
         let is_first_unplanned = is_first_observation && !self.newest_plan_requests(to);
-        let is_unchanged = from == to && !is_first_unplanned;
-        if is_unchanged || is_plan_result {
-            return None;
+        if from == to && !is_first_unplanned {
+            return None; // The state is as expected.
         }
         self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};
 
-        // The previous state was only declared, so a difference does not show that anyone changed it.
         if is_first_observation {
+            // The previous state was only declared, so a difference does not show that anyone changed it.
             return None;
         }
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
@@ -335,20 +349,9 @@ impl TargetRecord {
         let plan = self.state.recent_plans.iter().rfind(|plan| plan.applied)?;
         let policy = genesis.policy(&plan.policy);
         let age = when.agreed.since(plan.at);
-        let moves_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
-            (Some(before), Some(planned), Some(now)) => {
-                let plan_raised = before < planned;
-                let change_lowered = now < planned;
-                plan_raised == change_lowered
-            }
-            // A state without a number has no direction, so any change counts.
-            (_, _, _) => true,
-        };
-
         // FOLD-E14: people are expected to resume a target that a policy has paused.
         let is_pause = policy.is_some_and(|policy| policy.pauses_until_resumed(genesis.rules));
-        let is_undone = plan.to == from && moves_back && !is_pause && age < PLAN_HISTORY_RETENTION;
-        if !is_undone {
+        if is_pause || age >= PLAN_HISTORY_RETENTION || !reverses(plan, from, to) {
             return None;
         }
         // A plan that is reverted in several steps counts once.
@@ -390,24 +393,53 @@ impl TargetRecord {
         };
         let parameters = &genesis.parameters;
         let was_unreadable = self.tracking.unreadable_since.is_some();
-        if let Some((verify_within, changing_permille)) = self.newest_plan_limits(genesis) {
-            // The share of targets that may change at once is in thousandths, so 1,000 is no limit.
-            let changing_permille = changing_permille.unwrap_or(1_000).min(parameters.changing_milli);
-            // Set a deadline only if the plan holds up other targets, or if the agent cannot read this one.
-            if changing_permille < 1_000 || is_limited || was_unreadable {
-                let timeout = verify_within.min(parameters.stale_after.times(4));
-                self.tracking.withdraw_at.get_or_insert(now.plus(timeout));
-            }
+        if let Some(timeout) = self.receipt_timeout(is_limited, genesis) {
+            self.tracking.withdraw_at.get_or_insert(now.plus(timeout));
         }
         let is_due = self.tracking.withdraw_at.take_if(|at| now >= *at).is_some();
         if !is_due {
             return false;
         }
-        // An agent may still hold the previous head, and a silent one may have applied the plan.
+        // The plan keeps counting as a change while an agent may still hold the previous head.
         let heads_are_stale = now.plus(parameters.stale_after);
-        let until = if was_unreadable { heads_are_stale } else { heads_are_stale.max(plan.verify.by) };
+        let until = if was_unreadable {
+            heads_are_stale
+        } else {
+            // A silent agent may have applied the plan, so it also counts until its evaluation is due.
+            heads_are_stale.max(plan.verify.by)
+        };
         self.tracking.withdrawal = Some(PlanWithdrawal { until, was_unreadable, is_confirmed: false });
         self.tracking.back_off(now, genesis);
         true
+    }
+
+    /// Returns how long the newest plan may stay without a receipt. There is a limit only if the plan holds up
+    /// other targets, or if the agent cannot read this one. `is_limited` states whether another policy's
+    /// `changing_at_once` applies to the plan.
+    fn receipt_timeout(&self, is_limited: bool, genesis: &Genesis) -> Option<Millis> {
+        const ALL_TARGETS_PERMILLE: u32 = 1_000;
+        let parameters = &genesis.parameters;
+        let (verify_within, policy_permille) = self.newest_plan_limits(genesis)?;
+        let changing_permille =
+            policy_permille.unwrap_or(ALL_TARGETS_PERMILLE).min(parameters.changing_milli);
+        let holds_up_others = changing_permille < ALL_TARGETS_PERMILLE || is_limited;
+        let needs_timeout = holds_up_others || self.tracking.unreadable_since.is_some();
+        needs_timeout.then(|| verify_within.min(parameters.stale_after.times(4)))
+    }
+}
+
+/// Returns whether a change between two states starts where the plan left the target, and moves it back.
+fn reverses(plan: &RecentPlan, from: DesiredState, to: DesiredState) -> bool {
+    if plan.to != from {
+        return false;
+    }
+    match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
+        (Some(before), Some(planned), Some(now)) => {
+            let plan_raised = before < planned;
+            let change_lowered = now < planned;
+            plan_raised == change_lowered
+        }
+        // A state without a number has no direction, so any change counts.
+        (_, _, _) => true,
     }
 }

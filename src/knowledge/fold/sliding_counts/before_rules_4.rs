@@ -7,8 +7,8 @@ use super::{
     BUCKETS_PER_PERIOD, EventBucket, NO_EVENTS, SlidingCount, SlidingCounts, period_and_threshold_side,
 };
 use crate::windows::{merge::MergeOutcome, snapshot::Finality};
-use quorate_documents::{genesis::Genesis, policy::ThresholdSide};
-use quorate_types::{UnixMillis, WindowIndex};
+use quorate_documents::{finding::Interval, genesis::Genesis, policy::ThresholdSide};
+use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 impl SlidingCounts {
     /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
@@ -45,7 +45,31 @@ impl SlidingCounts {
         };
         let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);
-        let buckets = &mut count.buckets;
+        let sum = count.slide_and_sum(events, end, over, side);
+        // FOLD-R7: a missed window in the period may have had more events.
+        let has_gap = end.since(covered_since) < over;
+        let has_missed_a_window = covered_since > UnixMillis::ZERO;
+        match side {
+            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
+            ThresholdSide::Above if has_gap && has_missed_a_window && gives_lower_bound => {
+                MergeOutcome::Value(sum.without_upper_bound())
+            }
+            ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
+        }
+    }
+}
+
+impl SlidingCount {
+    /// Adds the `events` of the window that ends at `end`, drops those that have left the period `over`, and
+    /// returns the sum of the rest.
+    fn slide_and_sum(
+        &mut self,
+        events: Interval,
+        end: UnixMillis,
+        over: Millis,
+        side: ThresholdSide,
+    ) -> Interval {
+        let buckets = &mut self.buckets;
 
         // Extend the newest bucket until it covers a thirtieth of the period.
         match buckets.back_mut() {
@@ -63,15 +87,6 @@ impl SlidingCounts {
             ThresholdSide::Above => end.since(bucket.first) < over,
             ThresholdSide::Below => end.since(bucket.last) < over,
         });
-        let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
-        // FOLD-R7: a missed window in the period may have had more events.
-        let has_gap = end.since(covered_since) < over;
-        match side {
-            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-            ThresholdSide::Above if has_gap && gives_lower_bound && covered_since > UnixMillis::ZERO => {
-                MergeOutcome::Value(sum.without_upper_bound())
-            }
-            ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
-        }
+        buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events))
     }
 }

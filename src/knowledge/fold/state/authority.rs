@@ -91,44 +91,77 @@ impl ReplicatedState {
         // For a plan from a proposal, `plan.policy` holds the proposal's digest.
         let proposal = self.proposals.find(&target.id, plan.policy);
         let is_from_policy = proposal.is_none();
+        if target.mode == PolicyMode::Shadow {
+            return Some(Withdrawal::Shadow);
+        }
+        if !is_within_limits(plan, &target.kind) {
+            return Some(Withdrawal::Limits);
+        }
+        if is_from_policy && let Some(reason) = self.reason_to_withdraw_policy_plan(plan, target, now) {
+            return Some(reason);
+        }
+        if let Some(reason) = self.recorded_reason_to_withdraw(index, controls) {
+            return Some(reason);
+        }
+        if let Some(calendar) = self.forbidding_calendar(plan, now) {
+            return Some(Withdrawal::Calendar(calendar));
+        }
+
         // A proposal's rollback depends neither on its author nor on its approvers.
         let proposed = if plan.reason == PlanReason::Proposal { proposal } else { None };
-        let plan_approvers = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
-        let proposal_approvers = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
-        let mut approvers = plan_approvers.chain(proposal_approvers.map(|party| party.keyid));
-        if target.mode == PolicyMode::Shadow {
-            Some(Withdrawal::Shadow)
-        } else if !is_within_limits(plan, &target.kind)
-            || (is_from_policy && self.leaves_calendar_bounds(plan, now))
-        {
+        if self.has_invalid_approvals(&target.id, controls, proposed) {
+            return Some(Withdrawal::Approver);
+        }
+        // The author of a proposal may have lost the right to make its change.
+        self.lost_right(proposed?).map(Withdrawal::Author)
+    }
+
+    /// Returns the first of the reasons for a withdrawal that apply only to a policy's plan.
+    fn reason_to_withdraw_policy_plan(
+        &self,
+        plan: &Plan,
+        target: &Target,
+        now: UnixMillis,
+    ) -> Option<Withdrawal> {
+        if self.leaves_calendar_bounds(plan, now) {
             Some(Withdrawal::Limits)
-        } else if is_from_policy && !self.policies.contains_key(&plan.policy) {
+        } else if !self.policies.contains_key(&plan.policy) {
             Some(Withdrawal::PolicyChanged)
-        } else if is_from_policy
-            && plan.reason != PlanReason::Rollback
-            && self.inventory.is_leaving(target, now)
-        {
+        } else if plan.reason != PlanReason::Rollback && self.inventory.is_leaving(target, now) {
             // The engine no longer lists this member of a pattern.
             Some(Withdrawal::Leaving)
-        } else if let Some(reason) =
-            self.targets.provenance(index).and_then(|provenance| provenance.obsolete.clone())
-        {
+        } else {
+            None
+        }
+    }
+
+    /// Returns the first reason for a withdrawal that an earlier event has recorded for the target's newest plan.
+    fn recorded_reason_to_withdraw(&self, index: usize, controls: &TargetControls) -> Option<Withdrawal> {
+        let obsolete = self.targets.provenance(index).and_then(|provenance| provenance.obsolete.clone());
+        if let Some(reason) = obsolete {
             // A recovery or a manual change has made the plan obsolete.
             Some(reason)
         } else if controls.is_approval_denied() {
             Some(Withdrawal::Rejected)
         } else if self.targets.is_withdrawn(index) {
             Some(Withdrawal::Unanswered)
-        } else if let Some(calendar) = self.forbidding_calendar(plan, now) {
-            Some(Withdrawal::Calendar(calendar))
-        } else if approvers.any(|key| !self.may_approve(key, &target.id))
-            || proposed.is_some_and(|proposal| self.needs_other_approvals(proposal))
-        {
-            Some(Withdrawal::Approver)
         } else {
-            // The author of a proposal may have lost the right to make its change.
-            self.lost_right(proposed?).map(Withdrawal::Author)
+            None
         }
+    }
+
+    /// Returns whether the approvals of the target's newest plan, or of the `proposal` behind it, no longer hold.
+    fn has_invalid_approvals(
+        &self,
+        target: &TargetId,
+        controls: &TargetControls,
+        proposal: Option<&Proposal>,
+    ) -> bool {
+        let plan_approvers = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
+        let proposal_approvers = proposal.into_iter().flat_map(|proposal| &proposal.approved_by);
+        let mut approvers = plan_approvers.chain(proposal_approvers.map(|party| party.keyid));
+        let has_approver_lost_right = approvers.any(|key| !self.may_approve(key, target));
+        has_approver_lost_right || proposal.is_some_and(|proposal| self.needs_other_approvals(proposal))
     }
 
     /// Returns whether a proposal now needs more approvals than it did, or an approver acts for another owner.
@@ -155,15 +188,23 @@ impl ReplicatedState {
         if plan.reason == PlanReason::Rollback {
             return None; // No calendar forbids a rollback.
         }
-        let governance = &self.genesis.governance;
-        // FOLD-K2: notifications are never frozen.
-        if plan.limits != (Limits::Notice {}) {
-            let mut freezes = governance.freezes_for(&plan.target);
-            // A calendar whose time zone offsets have run out counts as active.
-            if let Some((name, _)) = freezes.find(|(_, calendar)| calendar.contains(now) != Some(false)) {
-                return Some(name.clone());
-            }
+        self.freezing_calendar(plan, now).or_else(|| self.calendar_of_unmet_schedule(plan, now))
+    }
+
+    /// Returns the name of a calendar that freezes the plan's target at `now`, if any.
+    fn freezing_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
+        if plan.limits == (Limits::Notice {}) {
+            return None; // FOLD-K2: notifications are never frozen.
         }
+        let mut freezes = self.genesis.governance.freezes_for(&plan.target);
+        // A calendar whose time zone offsets have run out gives no answer, and counts as active.
+        let (name, _) = freezes.find(|(_, calendar)| calendar.contains(now).unwrap_or(true))?;
+        Some(name.clone())
+    }
+
+    /// Returns the name of a calendar by which the plan's policy is scheduled not to act at `now`, if any.
+    fn calendar_of_unmet_schedule(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
+        let governance = &self.genesis.governance;
         let policy = self.policy_of_plan(plan)?;
         // Under rules 4, a calendar that is the policy's condition restricts its plans like a schedule.
         let condition = if self.genesis.rules.derives_modes() { policy.calendar_condition() } else { None };
@@ -305,8 +346,7 @@ impl ReplicatedState {
     /// Makes the plans obsolete whose targets have recovered while they waited, and returns those targets' indexes.
     fn mark_recovered_targets(&mut self, closed: &MergedWindow) -> Vec<usize> {
         let present = self.genesis.present_targets().map(|(index, _)| index);
-        let recovered =
-            Vec::from_iter(present.filter(|index| self.has_recovered(*index, closed) == Some(true)));
+        let recovered = Vec::from_iter(present.filter(|index| self.has_recovered(*index, closed)));
         for index in &recovered {
             if let Some(provenance) = self.targets.provenance_mut(*index) {
                 provenance.obsolete = Some(Withdrawal::Recovered);
@@ -315,50 +355,38 @@ impl ReplicatedState {
         recovered
     }
 
-    /// Returns `Some(true)` if the target's newest plan has no receipt and its symptom has certainly cleared,
-    /// so that the plan is no longer needed. `None` means that the question does not apply or cannot be
-    /// answered. Only a count of failures, a gauge or a proposal's finding can show this: other conditions
-    /// also end when events are merely rare.
-    fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
-        let plan = self.targets.plan_without_receipt(index)?.document();
-        // A rollback does not respond to a symptom.
+    /// Returns whether the target's newest plan has no receipt and is no longer needed, because its symptom has
+    /// certainly cleared. Only a count of failures, a gauge or a proposal's finding can show this: other
+    /// conditions also end when events are merely rare.
+    fn has_recovered(&self, index: usize, closed: &MergedWindow) -> bool {
+        let Some(plan) = self.targets.plan_without_receipt(index) else { return false };
+        let plan = plan.document();
         if plan.reason == PlanReason::Rollback {
-            return None;
+            return false; // A rollback does not respond to a symptom.
         }
-
-        // For a proposal's plan, use the policy whose finding the proposal names.
-        let policy_index = match self.policies.get(&plan.policy) {
-            Some(policy_index) => *policy_index,
-            None => {
-                let proposal = self.proposals.find(&plan.target, plan.policy)?;
-                self.genesis.policy_index(proposal.change.finding.as_ref()?)?
-            }
-        };
+        let Some(policy_index) = self.policy_index_of_symptom(plan) else { return false };
+        let Some(controls) = self.operations.target(index) else { return false };
         let policy = &self.genesis.policies[policy_index];
-        // A plan with its approvals may itself have cleared the symptom, before its receipt arrives.
-        let is_unapproved_or_overdue = self.operations.target(index)?.lacks_approvals()
-            || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
-        let has_finding_ended = !self.proposals.findings.contains(&policy.name);
-        if plan.reason == PlanReason::Proposal && is_unapproved_or_overdue && has_finding_ended {
-            return Some(true);
-        }
+        let value = confirmed_value(closed, policy_index);
 
-        // Only a reading from a quorum of reports can show a recovery.
-        if closed.finality != Finality::Confirmed {
-            return None;
+        let have_failures_ended = value.is_some_and(|value| have_failures_ended(plan, policy, value));
+        let has_gauge_cleared = value.is_some_and(|value| has_gauge_cleared(plan, policy, value));
+        let has_proposal_finding_ended =
+            plan.reason == PlanReason::Proposal && !self.proposals.findings.contains(&policy.name);
+        // An approved plan whose receipt is still on its way may itself have cleared the gauge or the finding.
+        let may_be_plans_effect =
+            !controls.lacks_approvals() && closed.closed_at < plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
+        have_failures_ended || ((has_gauge_cleared || has_proposal_finding_ended) && !may_be_plans_effect)
+    }
+
+    /// Returns the index of the policy whose symptom the plan responds to: the plan's own policy, or for a
+    /// proposal's plan, the policy whose finding the proposal names.
+    fn policy_index_of_symptom(&self, plan: &Plan) -> Option<usize> {
+        if let Some(index) = self.policies.get(&plan.policy) {
+            return Some(*index);
         }
-        let value = closed.readings.get(policy_index)?.value()?;
-        if let Condition::Failing(failing) = &policy.condition {
-            // The failures have happened, so people are still notified of them.
-            let is_notification = matches!(plan.desired, DesiredState::Told { .. });
-            return Some(!is_notification && value.high < Quantity::from_u64(failing.times.into()));
-        }
-        Some(
-            has_gauge_recovered(policy, value)?
-                && is_unapproved_or_overdue
-                && plan.desired.is_persistent()
-                && plan.reason == PlanReason::Threshold,
-        )
+        let proposal = self.proposals.find(&plan.target, plan.policy)?;
+        self.genesis.policy_index(proposal.change.finding.as_ref()?)
     }
 
     /// Recomputes the mode and any withdrawal for the targets at these indexes, and starts a new head where
@@ -522,6 +550,29 @@ impl ReplicatedState {
     }
 }
 
+/// Returns the value of a policy's main indicator, if a quorum of replicas has reported the window.
+fn confirmed_value(closed: &MergedWindow, policy_index: usize) -> Option<Interval> {
+    match closed.finality {
+        Finality::Confirmed => closed.readings.get(policy_index)?.value(),
+        Finality::Unconfirmed => None,
+    }
+}
+
+/// Returns whether the plan responds to consecutive failures whose `count` is now below the policy's threshold.
+fn have_failures_ended(plan: &Plan, policy: &Policy, count: Interval) -> bool {
+    let Condition::Failing(failing) = &policy.condition else { return false };
+    if matches!(plan.desired, DesiredState::Told { .. }) {
+        return false; // The failures have happened, so people are still notified of them.
+    }
+    count.high < Quantity::from_u64(failing.times.into())
+}
+
+/// Returns whether the plan responds to a threshold on a gauge whose `value` has since recovered. A retry or
+/// a notification concerns what has already happened, so it is still needed.
+fn has_gauge_cleared(plan: &Plan, policy: &Policy, value: Interval) -> bool {
+    plan.reason == PlanReason::Threshold && plan.desired.is_persistent() && has_gauge_recovered(policy, value)
+}
+
 /// Returns whether the target's current limits allow the plan's change, and also its rollback unless the plan
 /// is one.
 fn is_within_limits(plan: &Plan, kind: &TargetKind) -> bool {
@@ -535,9 +586,9 @@ fn is_within_limits(plan: &Plan, kind: &TargetKind) -> bool {
 }
 
 /// Returns whether the policy reads a gauge whose whole range `value` is on the healthy side of both of its
-/// thresholds. Returns `None` if the policy has no threshold condition.
-fn has_gauge_recovered(policy: &Policy, value: Interval) -> Option<bool> {
-    let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
+/// thresholds. That is never so without a threshold condition.
+fn has_gauge_recovered(policy: &Policy, value: Interval) -> bool {
+    let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return false };
     let is_gauge = matches!(
         policy.indicator.statistic,
         Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
@@ -546,5 +597,5 @@ fn has_gauge_recovered(policy: &Policy, value: Interval) -> Option<bool> {
         ThresholdSide::Above => value.high <= leave && value.high < enter,
         ThresholdSide::Below => value.low >= leave && value.low > enter,
     };
-    Some(is_gauge && has_cleared)
+    is_gauge && has_cleared
 }

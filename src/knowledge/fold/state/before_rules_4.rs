@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_documents::{
     head::{Mode, SHARD_TARGETS},
-    plan::DesiredState,
+    plan::{DesiredState, Plan},
     receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::{Digest, UnixMillis};
@@ -127,41 +127,30 @@ impl ReplicatedState {
         let plan = self.targets.newest_plan(index)?.document();
         let state = self.targets.state(index)?;
         // A plan that is known not to have been applied is no longer among the recent ones.
-        let newest_entry = state.recent_plans.last().filter(|logged| {
-            logged.from == plan.preconditions.state
-                && logged.to == plan.desired
-                && logged.reason == plan.reason
-        });
+        let newest_entry = state.recent_plans.last().filter(|logged| is_entry_of(logged, plan));
         let is_applied = newest_entry.is_some_and(|logged| logged.applied);
-        // A policy that was edited since has another digest, so only its name identifies it. If no policy
-        // has that name, look the author up by the plan's digest.
-        let author = newest_entry
-            .map(|logged| self.author_by_name(logged))
-            .filter(|author| !author.is_operator)
-            .unwrap_or_else(|| self.author_of(plan));
-        let last_applied = state.recent_plans.iter().rfind(|logged| logged.applied);
-
+        let author = self.infer_author(plan, newest_entry);
+        let view = self.targets.belief(index)?;
         let mut provenance = Provenance::default();
 
-        // A pause that is not manual belongs to the newest plan if that is a pause, and else to the last
-        // applied one.
-        if state.state == (DesiredState::Paused {})
-            && !self.targets.belief(index)?.restraints.is_paused_by_hand
-        {
-            provenance.paused_by = if plan.desired == state.state {
+        let is_paused_by_plan =
+            state.state == (DesiredState::Paused {}) && !view.restraints.is_paused_by_hand;
+        if is_paused_by_plan {
+            provenance.paused_by = if plan.desired == (DesiredState::Paused {}) {
                 Some(author.clone())
             } else {
+                // The newest plan is no pause, so the last applied one has paused the target.
+                let last_applied = state.recent_plans.iter().rfind(|logged| logged.applied);
                 last_applied.map(|logged| self.author_by_name(logged))
             };
         }
 
-        // A `prev` of zero means that there was no earlier plan.
-        if !is_applied && plan.prev != Digest::ZERO {
+        let has_earlier_plan = plan.prev != Digest::ZERO;
+        if !is_applied && has_earlier_plan {
             let older_count = state.recent_plans.len() - usize::from(newest_entry.is_some());
             self.record_plans_possibly_in_force(&state.recent_plans[..older_count], &mut provenance);
         }
         provenance.record_plan(plan, author, is_applied);
-        let view = self.targets.belief(index)?;
 
         // A manual change after the plan's receipt overrules the plan.
         let has_receipt = view.reported >= plan.seq;
@@ -169,6 +158,15 @@ impl ReplicatedState {
             provenance.obsolete = Some(Withdrawal::Overruled);
         }
         Some(provenance)
+    }
+
+    /// Returns the author of a plan. A policy that was edited since has another digest, so the name in the plan's
+    /// `entry` among the recent plans is tried before the digest.
+    fn infer_author(&self, plan: &Plan, entry: Option<&RecentPlan>) -> PlanAuthor {
+        // A name that no policy has yields an operator.
+        let named_policy =
+            entry.map(|logged| self.author_by_name(logged)).filter(|author| !author.is_operator);
+        named_policy.unwrap_or_else(|| self.author_of(plan))
     }
 
     /// Returns the policy with the name that a plan was logged under. Any other author may have been an operator.
@@ -180,4 +178,9 @@ impl ReplicatedState {
             pages: false,
         }
     }
+}
+
+/// Returns whether an entry of a target's recent plans describes this plan. Entries store no digest.
+fn is_entry_of(logged: &RecentPlan, plan: &Plan) -> bool {
+    logged.from == plan.preconditions.state && logged.to == plan.desired && logged.reason == plan.reason
 }

@@ -71,6 +71,17 @@ impl ReplicatedState {
             }
         }
 
+        self.update_removed_and_readded_targets(before);
+
+        // Since rules 3, a new target may take any empty slot, so it starts with an empty record.
+        if self.genesis.rules.reuses_target_slots() {
+            self.init_added_targets(before);
+        }
+        (changed_ids, with_new_limits)
+    }
+
+    /// Updates the controls and records of the targets that were removed or added again since `before` (FOLD-F7).
+    fn update_removed_and_readded_targets(&mut self, before: &[Target]) {
         for (index, (former, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
             let was_removed = former.kind == TargetKind::Removed;
             let is_removed = target.kind == TargetKind::Removed;
@@ -84,12 +95,6 @@ impl ReplicatedState {
                 }
             }
         }
-
-        // Since rules 3, a new target may take any empty slot, so it starts with an empty record.
-        if self.genesis.rules.reuses_target_slots() {
-            self.init_added_targets(before);
-        }
-        (changed_ids, with_new_limits)
     }
 
     /// Resets the per-target state at the index of every target that was just added (FOLD-F9).

@@ -88,7 +88,27 @@ impl ReplicatedState {
         // FOLD-V4: run the cheap checks before any signature is verified.
         let claim = AllegedOffence::from_evidence(&evidence, &self.committee).map_err(not_verified)?;
         self.check_evidence_admissible(&claim)?;
-        let subject_exists = match &claim.slot {
+        if !self.has_subject(&claim.slot) {
+            return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
+        }
+        // FOLD-V5: with an index, invalid evidence costs only two signature checks.
+        let verified = VerifiedEvidence::verify_with_signature_index(evidence, index, &self.committee)
+            .map_err(not_verified)?;
+        // Rules 1, which track no conduct, accept evidence about a proposal only if one of its certificates
+        // is invalid. That its signer had no right to propose is not enough.
+        let proves_only_missing_right = || {
+            !is_proposer_entitled(verified.evidence(), &self.committee)
+                && first_invalid_signature(verified.evidence(), &self.committee).is_none()
+        };
+        if !self.is_conduct_tracked() && proves_only_missing_right() {
+            return Err(not_verified(EvidenceError::CertificatesVerify)); // FOLD-V1
+        }
+        Ok(verified)
+    }
+
+    /// Returns whether the target, shard or policy that a statement was signed for exists. Other subjects always do.
+    fn has_subject(&self, slot: &StatementSlot) -> bool {
+        match slot {
             StatementSlot::Plan { target, .. } => self.has_target(target),
             StatementSlot::Head { shard, .. } => self.has_shard(shard),
             StatementSlot::Advice { policy, .. } => self.has_policy(policy),
@@ -96,23 +116,6 @@ impl ReplicatedState {
             | StatementSlot::Window(_)
             | StatementSlot::Height(_)
             | StatementSlot::HeightInView { .. } => true,
-        };
-        if !subject_exists {
-            return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
-        // FOLD-V5: with an index, invalid evidence costs only two signature checks.
-        let verified = VerifiedEvidence::verify_with_signature_index(evidence, index, &self.committee)
-            .map_err(not_verified)?;
-        let evidence = verified.evidence();
-        let committee = &self.committee;
-        // Rules 1, which track no conduct, accept evidence about a proposal only if one of its certificates
-        // is invalid. That its signer had no right to propose is not enough.
-        if !self.is_conduct_tracked()
-            && !is_proposer_entitled(evidence, committee)
-            && first_invalid_signature(evidence, committee).is_none()
-        {
-            return Err(not_verified(EvidenceError::CertificatesVerify)); // FOLD-V1
-        }
-        Ok(verified)
     }
 }

@@ -170,14 +170,18 @@ impl ReplicatedState {
         let mut capacity_to_remember = self.inventory.capacity_to_remember(pattern.name(), now);
         due.retain(|id| {
             let Some(index) = self.genesis.target_index(id) else { return false };
-            let is_needed = self.halted_templates().values().any(|halt| halt.targets.contains(id))
+            let is_in_halt = self.halted_templates().values().any(|halt| halt.targets.contains(id));
+            let is_held =
                 || self.proposals.holder(id).is_some_and(|holder| !self.has_outlasted_its_hold(holder));
+            if is_in_halt || is_held() {
+                return false;
+            }
+            // A retired member's stops and cooldowns are kept, and each kind takes one entry of its capacity.
             let stops_to_keep =
                 usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
             let histories_to_keep =
                 usize::from(self.targets.recent_history(index).is_some_and(|history| history.restrains(now)));
-            // A member stays until there is capacity to keep whatever still restrains it.
-            if is_needed || stops_to_keep > *stop_capacity || histories_to_keep > capacity_to_remember {
+            if stops_to_keep > *stop_capacity || histories_to_keep > capacity_to_remember {
                 return false;
             }
             *stop_capacity -= stops_to_keep;
@@ -197,28 +201,33 @@ impl ReplicatedState {
         }
         let now = self.agreed.now().unwrap_or_default();
         self.operations.update_patterns(&self.genesis, &self.operators);
-        for (index, target) in self.genesis.targets.iter().enumerate() {
+        for index in 0..self.genesis.targets.len() {
+            let target = &self.genesis.targets[index];
             let former = before.get(index).filter(|former| former.kind != TargetKind::Removed);
             if former == Some(target) {
                 continue;
             }
-            if target.kind == TargetKind::Removed {
-                if let Some(former) = former
-                    && let Some(mut history) = self.targets.recent_history(index)
-                {
-                    if former.pattern().is_some() && self.proposals.holder(&former.id).is_some() {
-                        // The proposal that holds the member ends with its removal, and will not resume it.
-                        history.disown_pause();
-                    }
-                    self.inventory.remember(former, history, now);
-                }
-                continue;
+            if target.kind != TargetKind::Removed {
+                // The target is new or changed.
+                self.operations.update_member(index, target, former, &self.genesis, &self.operators);
+                returned.extend(self.inventory.recall(&target.id).map(|history| (index, history)));
+            } else if let Some(removed) = former {
+                self.remember_removed_target(index, removed, now);
             }
-            self.operations.update_member(index, target, former, &self.genesis, &self.operators);
-            returned.extend(self.inventory.recall(&target.id).map(|history| (index, history)));
         }
         self.remove_outdated_lists();
         returned
+    }
+
+    /// Stores the recent history of a removed target, so that it applies again if the target returns.
+    fn remember_removed_target(&mut self, index: usize, removed: &Target, now: UnixMillis) {
+        let Some(mut history) = self.targets.recent_history(index) else { return };
+        let is_member = removed.pattern().is_some();
+        if is_member && self.proposals.holder(&removed.id).is_some() {
+            // The proposal that holds the member ends with its removal, and will not resume it.
+            history.disown_pause();
+        }
+        self.inventory.remember(removed, history, now);
     }
 
     pub(super) fn remove_outdated_lists(&mut self) {

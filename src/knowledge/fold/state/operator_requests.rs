@@ -97,39 +97,13 @@ impl ReplicatedState {
     ) {
         let RequestEffects { target_indexes, adopted } = effects;
         let now = self.agreed.now();
-        let mut updates = Vec::new();
-        let mut changes_keys = false;
-        match &request.request().request {
-            OperatorAction::Conduct { motion } => {
-                let parties = EpochContext {
-                    genesis: &self.genesis,
-                    operators: &self.operators,
-                    committee: &self.committee,
-                };
-                let facts = self.conduct.record_operator_vote(motion, &request, parties, now);
-                updates.extend(facts.into_iter().map(FoldChange::from));
-            }
-            // FOLD-O23: a suspended key's pending vote no longer counts.
-            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid),
-            OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
-            OperatorAction::Approve { .. } => {
-                target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
-            }
-            OperatorAction::Proposal { action } => {
-                self.apply_proposal_request(request.operator().into(), action, proposal, &mut updates);
-            }
+        let updates = self.apply_action_to_other_state(&request, &target_indexes, proposal);
+        let changes_keys = matches!(
+            request.request().request,
             OperatorAction::BindAgent { .. }
-            | OperatorAction::UnbindAgent { .. }
-            | OperatorAction::ChangeAgents { .. } => {
-                changes_keys = true;
-            }
-            OperatorAction::Stop { .. }
-            | OperatorAction::StopWithDetails { .. }
-            | OperatorAction::Reject { .. }
-            | OperatorAction::Relearn { .. }
-            | OperatorAction::ChangePolicies { .. }
-            | OperatorAction::WithdrawPolicies {} => {}
-        }
+                | OperatorAction::UnbindAgent { .. }
+                | OperatorAction::ChangeAgents { .. }
+        );
 
         // FOLD-H1, FOLD-O9: each affected shard gets a new head even if no mode has changed, so that the
         // request's result can name a head that reflects it.
@@ -154,6 +128,48 @@ impl ReplicatedState {
             self.remove_outdated_lists();
             self.refresh_shard_metadata(changes);
         }
+    }
+
+    /// Applies the part of an accepted request that lies outside the operator state: to conduct, targets or
+    /// proposals. Returns the resulting changes. `proposal` is the one that the request creates or changes, if any.
+    fn apply_action_to_other_state(
+        &mut self,
+        request: &VerifiedOperatorRequest,
+        target_indexes: &BTreeSet<usize>,
+        proposal: Option<Proposal>,
+    ) -> Vec<FoldChange> {
+        let now = self.agreed.now();
+        let mut updates = Vec::new();
+        match &request.request().request {
+            OperatorAction::Conduct { motion } => {
+                let parties = EpochContext {
+                    genesis: &self.genesis,
+                    operators: &self.operators,
+                    committee: &self.committee,
+                };
+                let facts = self.conduct.record_operator_vote(motion, request, parties, now);
+                updates.extend(facts.into_iter().map(FoldChange::from));
+            }
+            // FOLD-O23: a suspended key's pending vote no longer counts.
+            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid),
+            OperatorAction::Resume { .. } => self.resume_targets(target_indexes),
+            OperatorAction::Approve { .. } => {
+                target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
+            }
+            OperatorAction::Proposal { action } => {
+                self.apply_proposal_request(request.operator().into(), action, proposal, &mut updates);
+            }
+            OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }
+            | OperatorAction::Stop { .. }
+            | OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Reject { .. }
+            | OperatorAction::Relearn { .. }
+            | OperatorAction::ChangePolicies { .. }
+            | OperatorAction::WithdrawPolicies {} => {}
+        }
+        updates
     }
 
     /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has

@@ -131,13 +131,14 @@ impl ReplicatedState {
         }
         let (Some(view), Some(now)) = (self.targets.belief(index), self.now()) else { return false };
 
-        // A receipt and a backoff show that the request failed. The write may still land for a short time.
-        let has_just_failed = self.targets.plan_without_receipt(index).is_none()
-            && view.restraints.backoff_until.is_some_and(|until| now < until)
-            && now < view.as_of.plus(LATE_WRITE_PERIOD);
+        let has_receipt = self.targets.plan_without_receipt(index).is_none();
+        // After a receipt, only a failed request leads to a backoff.
+        let has_failed = has_receipt && view.restraints.backoff_until.is_some_and(|until| now < until);
+        let may_still_commit = has_failed && now < view.as_of.plus(LATE_WRITE_PERIOD);
         // The pause of a renamed or removed policy counts for every instance that covers the target.
         let is_own = author.name == instance.name || self.genesis.policy(&author.name).is_none();
-        is_own && (has_just_failed || self.has_pause_of_unknown_origin(index))
+        let may_have_committed = || self.has_pause_of_unknown_origin(index);
+        is_own && (may_still_commit || may_have_committed())
     }
 
     /// Returns whether a template's instance has paused the target, is about to, or may have. An orphaned

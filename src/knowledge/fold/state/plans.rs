@@ -12,7 +12,7 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     head::SHARD_TARGETS,
     plan::Plan,
-    policy::PolicyMode as TargetMode,
+    policy::{Policy, PolicyMode as TargetMode},
     receipt::{ReceiptError, VerifiedReceipt, claimed_target},
 };
 use quorate_types::{Digest, Envelope, EnvelopeError, TargetId, UnixMillis};
@@ -71,24 +71,8 @@ impl ReplicatedState {
         let index = self.genesis.target_index(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
         let origin = self.plan_origin(plan).ok_or(PlanRefusal::UnknownPolicy)?;
         let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
-        let target = self.genesis.targets.get(index).ok_or(PlanRefusal::UnknownTarget)?;
-        if self.genesis.rules.checks_plan_limits()
-            && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
-        {
-            return Err(PlanRefusal::OtherLimits); // FOLD-F6: the plan was decided under earlier limits.
-        }
-        let controls = self.operations.target(index).ok_or(PlanRefusal::UnknownTarget)?;
-        if controls.is_stopped() {
-            return Err(PlanRefusal::Stopped); // FOLD-O7
-        }
-        if plan.seq <= controls.resumed_in_cycle() {
-            // FOLD-O7: the plan was decided before the target was resumed.
-            return Err(PlanRefusal::BeforeResume);
-        }
         let policy = origin.authoring_policy(&self.genesis);
-        if policy.is_some_and(|policy| self.exceeds_pause_cap(plan, policy, index)) {
-            return Err(PlanRefusal::TooManyChanging); // PLAN-45
-        }
+        self.check_target_accepts_plan(index, plan, policy)?;
         let superseded =
             self.targets.log_plan(index, origin, certified, &self.genesis, &self.operations, now)?;
 
@@ -107,6 +91,34 @@ impl ReplicatedState {
         self.record_proposal_plan(certified);
         self.update_resumable_flag(index);
         Ok((index, now, superseded))
+    }
+
+    /// Checks that the target's limits, stops and pause cap still allow a plan that was decided in an earlier
+    /// cycle. `policy` is `None` for a proposal's plan.
+    fn check_target_accepts_plan(
+        &self,
+        index: usize,
+        plan: &Plan,
+        policy: Option<&Policy>,
+    ) -> Result<(), PlanRefusal> {
+        let target = self.genesis.targets.get(index).ok_or(PlanRefusal::UnknownTarget)?;
+        if self.genesis.rules.checks_plan_limits()
+            && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
+        {
+            return Err(PlanRefusal::OtherLimits); // FOLD-F6: the plan was decided under earlier limits.
+        }
+        let controls = self.operations.target(index).ok_or(PlanRefusal::UnknownTarget)?;
+        if controls.is_stopped() {
+            return Err(PlanRefusal::Stopped); // FOLD-O7
+        }
+        if plan.seq <= controls.resumed_in_cycle() {
+            // FOLD-O7: the plan was decided before the target was resumed.
+            return Err(PlanRefusal::BeforeResume);
+        }
+        if policy.is_some_and(|policy| self.exceeds_pause_cap(plan, policy, index)) {
+            return Err(PlanRefusal::TooManyChanging); // PLAN-45
+        }
+        Ok(())
     }
 
     /// Returns the policy or proposal that the plan came from, or `None` if neither is in effect.

@@ -32,16 +32,7 @@ impl ReplicatedState {
     pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
-            let has_ended = |policy: &String| !self.proposals.findings.contains(policy);
-            // Under rules 4, a proposal gets no plan while the finding that it names is absent.
-            let lacks_finding = self.genesis.rules.proposals_need_a_shortage()
-                && proposal.is_open()
-                && proposal.change.finding.as_ref().is_some_and(has_ended);
-            // FOLD-U2: a stop only delays a rollback, so that rollback stays due.
-            if is_due(proposal, now)
-                && !lacks_finding
-                && self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
-            {
+            if is_due(proposal, now) && self.may_be_planned(proposal) {
                 inputs.due.push(proposal.clone());
             }
             if proposal.holds_target() {
@@ -50,6 +41,17 @@ impl ReplicatedState {
         }
         inputs.due.sort_by_key(|proposal| proposal.submitted_ms);
         inputs
+    }
+
+    /// Returns whether a proposal that is due may get its plan or its rollback now.
+    fn may_be_planned(&self, proposal: &Proposal) -> bool {
+        let has_ended = |policy: &String| !self.proposals.findings.contains(policy);
+        let lacks_finding = proposal.is_open() && proposal.change.finding.as_ref().is_some_and(has_ended);
+        if lacks_finding && self.genesis.rules.proposals_need_a_shortage() {
+            return false; // Under rules 4, a proposal gets no plan while the finding that it names is absent.
+        }
+        // FOLD-U2: a stop only delays a rollback, so that rollback stays due.
+        self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
     }
 
     /// Returns the proposal that a plan was derived from, if that plan may still be logged (FOLD-Q5).
@@ -153,25 +155,19 @@ impl ReplicatedState {
             self.genesis.target_index(&receipt.target).and_then(|index| self.targets.provenance(index));
         let is_plan_current = self.newest_seq(&receipt.target) == Some(receipt.seq)
             && provenance.is_some_and(|known| known.obsolete.is_none());
+        let may_revive = self.genesis.rules.restores_every_hold() && is_plan_current;
+        let found_paused = receipt.outcome == (ReceiptOutcome::Noop {});
+        let has_paused = receipt.outcome == (ReceiptOutcome::Applied {});
+
         for proposal in self.proposals.by_target.get_mut(&receipt.target).into_iter().flatten() {
             if proposal.plan != Some((receipt.seq, receipt.plan)) {
                 continue;
             }
-            let is_timed_pause =
-                proposal.change.to == (DesiredState::Paused {}) && proposal.change.hold.is_some();
-            let is_unapplied =
-                matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. });
-            let has_ended_as_already_paused =
-                matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED);
-            if receipt.outcome == (ReceiptOutcome::Noop {}) && is_unapplied && is_timed_pause {
+            if found_paused && is_unapplied_timed_pause(proposal) {
                 proposal.state = ProposalState::Ended { why: ALREADY_PAUSED.to_owned() };
                 proposal.updated_ms = now;
                 changes.push(proposal_change(proposal));
-            } else if self.genesis.rules.restores_every_hold()
-                && is_plan_current
-                && receipt.outcome == (ReceiptOutcome::Applied {})
-                && has_ended_as_already_paused
-            {
+            } else if has_paused && may_revive && has_ended_as_already_paused(proposal) {
                 // Another agent made the pause for this plan, so follow the plan again and start its hold.
                 proposal.state = ProposalState::Planned;
             }
@@ -347,42 +343,48 @@ impl ReplicatedState {
     /// refused proposal (FOLD-Q6).
     fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let (_, digest) = proposal.plan?;
-        let target = &facts.target.id;
-        let plan =
-            self.newest_plan(target).filter(|plan| plan.digest() == digest).map(|plan| plan.document());
-        let last_logged = facts.state.recent_plans.last();
-        if let Some(plan) = plan
-            && facts.state.state == plan.desired
-            && last_logged.is_some_and(|logged| logged.applied && logged.policy == proposal.label())
-        {
+        if let Some(plan) = self.applied_plan_of(proposal, digest, facts) {
+            let Some(hold) = proposal.change.hold else { return Some(ProposalState::Applied) };
             // The hold starts when the plan was applied, which is at the latest when the plan expired.
-            let holding =
-                |hold| ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) };
-            return Some(proposal.change.hold.map_or(ProposalState::Applied, holding));
+            return Some(ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) });
         }
-
-        // The proposal is already refused.
         if proposal.state != ProposalState::Planned {
-            return None;
+            return None; // The proposal is already refused.
         }
+        self.reason_to_refuse_unapplied(proposal, facts).map(|why| ProposalState::Refused { why })
+    }
 
-        // The plan is not applied. Refuse the proposal if there is a reason, and otherwise keep waiting.
-        let why = if !self.plan_lacks_receipt(proposal) {
-            format!("the agent could not apply its plan; see `quorate history --target {target}`")
-        } else if facts.is_stopped {
-            "an operator stopped the target".to_owned()
-        } else if let Some(withdrawal) =
-            self.operations.target(self.genesis.target_index(target)?)?.withdrawal()
-        {
-            withdrawal.to_string()
-        } else if !self.may_agent_apply(facts) {
+    /// Returns the proposal's plan, which has this `digest`, if an agent has applied it and it is still in effect.
+    fn applied_plan_of(&self, proposal: &Proposal, digest: Digest, facts: &TargetFacts<'_>) -> Option<&Plan> {
+        let plan = self.newest_plan(&facts.target.id).filter(|plan| plan.digest() == digest)?.document();
+        let last_logged = facts.state.recent_plans.last()?;
+        let is_applied = last_logged.applied && last_logged.policy == proposal.label();
+        (is_applied && facts.state.state == plan.desired).then_some(plan)
+    }
+
+    /// Returns why a proposal whose plan is not applied must be refused, or `None` if it may keep waiting.
+    fn reason_to_refuse_unapplied(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<String> {
+        let target = &facts.target.id;
+        let has_receipt = !self.plan_lacks_receipt(proposal);
+        if has_receipt {
+            return Some(format!(
+                "the agent could not apply its plan; see `quorate history --target {target}`"
+            ));
+        }
+        if facts.is_stopped {
+            return Some("an operator stopped the target".to_owned());
+        }
+        let controls = self.operations.target(self.genesis.target_index(target)?)?;
+        if let Some(withdrawal) = controls.withdrawal() {
+            return Some(withdrawal.to_string());
+        }
+        if !self.may_agent_apply(facts) {
             let freeze = ProposalRefusal::for_freeze(&self.genesis.governance, target, facts.now);
-            freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |refusal| refusal.why)
-        } else {
-            // Keep waiting unless the author has lost the right to make the change.
-            self.lost_right(proposal)?
-        };
-        Some(ProposalState::Refused { why })
+            return Some(
+                freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |refusal| refusal.why),
+            );
+        }
+        self.lost_right(proposal)
     }
 
     /// Returns why the author of a proposal with a plan may no longer make its change, if that is so.
@@ -455,7 +457,7 @@ impl ReplicatedState {
     fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let change = &proposal.change;
         let now = facts.now;
-        let ended = |why: String| Some(ProposalState::Ended { why });
+
         // Any plan after the proposal's own is its rollback.
         let has_restoring_plan =
             proposal.plan.is_none_or(|(_, own_plan)| own_plan != facts.state.newest_plan);
@@ -463,7 +465,9 @@ impl ReplicatedState {
             return Some(ProposalState::Restored);
         }
         if facts.state.state != change.to {
-            return ended(format!("someone changed the target to {}", facts.state.state));
+            return Some(ProposalState::Ended {
+                why: format!("someone changed the target to {}", facts.state.state),
+            });
         }
         if let ProposalState::Holding { until_ms } = proposal.state {
             // After a recovery, the present pause may be a person's, so only an operator may end it.
@@ -471,23 +475,49 @@ impl ReplicatedState {
             return (now >= until_ms).then_some(ProposalState::Restoring { due_ms, failures: 0 });
         }
         let ProposalState::Restoring { due_ms, failures } = proposal.state else { return None };
+        self.follow_rollback(proposal, facts, due_ms, failures)
+    }
+
+    /// Returns the next state of a proposal whose hold has ended, or `None` if it stays the same. `due_ms` is when
+    /// its rollback is due, or `None` once that has a plan. `failures` counts the rollbacks that have failed.
+    fn follow_rollback(
+        &self,
+        proposal: &Proposal,
+        facts: &TargetFacts<'_>,
+        due_ms: Option<UnixMillis>,
+        failures: u32,
+    ) -> Option<ProposalState> {
         if let Some(why) = self.reason_not_to_restore(proposal, facts) {
-            ended(why)
-        } else if self.may_have_lost_its_rollback(proposal) {
-            Some(ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures })
-        } else if due_ms.is_some() {
-            // A rollback is already scheduled.
-            None
-        } else if self.plan_lacks_receipt(proposal) {
-            // Wait for the rollback's receipt. If no agent can apply it any more, plan another.
-            (!self.may_agent_apply(facts)).then_some(ProposalState::Restoring { due_ms: Some(now), failures })
-        } else if self.genesis.rules.restores_every_hold() || failures + 1 < MAX_RESTORE_FAILURES {
-            // The agent could not apply the rollback, so retry later. Rules 4 have no attempt limit.
-            let due_ms = Some(now.plus(self.genesis.governance.proposals.verify_within));
-            Some(ProposalState::Restoring { due_ms, failures: failures.saturating_add(1) })
-        } else {
-            ended(format!("the agent could not apply {MAX_RESTORE_FAILURES} restoring plans"))
+            return Some(ProposalState::Ended { why });
         }
+        if self.may_have_lost_its_rollback(proposal) {
+            // Leave the rollback to an operator.
+            return Some(ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures });
+        }
+        if due_ms.is_some() {
+            return None; // The rollback is scheduled, and has no plan yet.
+        }
+        if !self.plan_lacks_receipt(proposal) {
+            return Some(self.state_after_failed_rollback(facts.now, failures));
+        }
+        if self.may_agent_apply(facts) {
+            return None; // Wait for the rollback's receipt.
+        }
+        // No agent can apply the rollback any more, so plan another.
+        Some(ProposalState::Restoring { due_ms: Some(facts.now), failures })
+    }
+
+    /// Schedules a retry of a rollback that the agent could not apply. Before rules 4, the attempts are limited.
+    fn state_after_failed_rollback(&self, now: UnixMillis, earlier_failures: u32) -> ProposalState {
+        let may_retry =
+            self.genesis.rules.restores_every_hold() || earlier_failures + 1 < MAX_RESTORE_FAILURES;
+        if !may_retry {
+            return ProposalState::Ended {
+                why: format!("the agent could not apply {MAX_RESTORE_FAILURES} restoring plans"),
+            };
+        }
+        let due_ms = Some(now.plus(self.genesis.governance.proposals.verify_within));
+        ProposalState::Restoring { due_ms, failures: earlier_failures.saturating_add(1) }
     }
 
     /// Records the effect of a proposal that names a finding, and undoes one that did not help (FOLD-Q8).
@@ -534,26 +564,41 @@ impl ReplicatedState {
                 && proposal.awaits_evaluation()
                 && end >= proposal.submitted_ms.plus(genesis.governance.proposals.verify_within)
         });
-        let evaluate = |Proposal { change, baseline, submitted_ms, .. }: &Proposal| {
-            let state = self.target(genesis.target_index(&change.target)?)?;
-            let is_untouched =
-                state.state == change.from && state.recent_plans.iter().all(|plan| plan.at < *submitted_ms);
-            // Any change to the target hides how the finding would have developed without one.
-            if !is_untouched {
-                return None;
-            }
-            let policy = genesis.policy_index(change.finding.as_ref()?)?;
-            Some(AdviceOutcome::from(compare_symptom(closed, genesis, policy, baseline)))
-        };
         let mut outcomes = Vec::new();
         for proposal in due {
-            let outcome = evaluate(proposal).unwrap_or(AdviceOutcome::Unknown);
+            let outcome = self.outcome_without_change(proposal, closed).unwrap_or(AdviceOutcome::Unknown);
             outcomes.push((proposal.change.target.clone(), proposal.id, outcome));
         }
         for (target, id, outcome) in outcomes {
             self.set_proposal_effect(&target, id, outcome.as_str());
         }
     }
+
+    /// Compares the symptom that a proposal in shadow mode names with its values when the proposal was submitted.
+    /// Returns `None` if it names none, or if the target has changed since.
+    fn outcome_without_change(&self, proposal: &Proposal, closed: &MergedWindow) -> Option<AdviceOutcome> {
+        let Proposal { change, baseline, submitted_ms, .. } = proposal;
+        let genesis = &self.genesis;
+        let state = self.target(genesis.target_index(&change.target)?)?;
+        let is_untouched =
+            state.state == change.from && state.recent_plans.iter().all(|plan| plan.at < *submitted_ms);
+        // Any change to the target hides how the finding would have developed without one.
+        if !is_untouched {
+            return None;
+        }
+        let policy = genesis.policy_index(change.finding.as_ref()?)?;
+        Some(AdviceOutcome::from(compare_symptom(closed, genesis, policy, baseline)))
+    }
+}
+
+/// Returns whether the proposal asks for a pause of limited duration, and no agent has applied its plan yet.
+fn is_unapplied_timed_pause(proposal: &Proposal) -> bool {
+    let is_timed_pause = proposal.change.to == (DesiredState::Paused {}) && proposal.change.hold.is_some();
+    is_timed_pause && matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. })
+}
+
+fn has_ended_as_already_paused(proposal: &Proposal) -> bool {
+    matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED)
 }
 
 /// Returns whether a change is a pause or adds capacity. As with policies, undoing those would add to the harm.

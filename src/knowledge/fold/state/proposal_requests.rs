@@ -288,16 +288,7 @@ impl ReplicatedState {
         grant: Option<&Proposer>,
         target: &Target,
     ) -> Verdict {
-        let may_approve = |key: KeyId| {
-            let scope = self.operators.scope_of(key);
-            key != proposal.author.keyid && scope.allows(RequestKind::Approve) && scope.covers(&target.id)
-        };
-        let mut eligible: Vec<Party> = self
-            .operators
-            .iter()
-            .filter(|(key, _)| may_approve(*key))
-            .map(|(_, operator)| operator.into())
-            .collect();
+        let mut eligible = self.possible_approvers(proposal.author.keyid, &target.id);
         // Suspended operators count here, or suspending a key would lower the requirement.
         proposal.needs_other_owners = eligible.iter().any(|party| party.owner != proposal.author.owner);
         eligible.retain(|party| !self.operations.suspended.contains(&party.keyid));
@@ -305,7 +296,8 @@ impl ReplicatedState {
             grant.map_or(self.genesis.governance.proposals.approvals, |grant| grant.approvals);
 
         // The target's owner must take part, unless the proposer's grant asks for no approvals.
-        proposal.required_owner = grant.is_none_or(|grant| grant.approvals > 0).then(|| target.owner.clone());
+        let waives_owner = grant.is_some_and(|grant| grant.approvals == 0);
+        proposal.required_owner = if waives_owner { None } else { Some(target.owner.clone()) };
         proposal.approved_by.retain(|party| eligible.contains(party));
         let missing = proposal.missing_approvals();
 
@@ -330,6 +322,19 @@ impl ReplicatedState {
         Ok(())
     }
 
+    /// Returns the operators whose scope lets them approve a proposal by `author` for the target, even if suspended.
+    fn possible_approvers(&self, author: KeyId, target: &TargetId) -> Vec<Party> {
+        let may_approve = |key: KeyId| {
+            let scope = self.operators.scope_of(key);
+            key != author && scope.allows(RequestKind::Approve) && scope.covers(target)
+        };
+        self.operators
+            .iter()
+            .filter(|(key, _)| may_approve(*key))
+            .map(|(_, operator)| operator.into())
+            .collect()
+    }
+
     /// Checks a request whose signer's rights have been checked. Returns the new or changed proposal, if any.
     pub(super) fn decide_proposal_request(
         &self,
@@ -337,26 +342,42 @@ impl ReplicatedState {
         action: &ProposalAction,
     ) -> Verdict<Option<Proposal>> {
         let signer = Party::from(request.operator());
-        let (target, id) = match action {
+        match action {
             ProposalAction::Submit(change) => {
-                if self.genesis.rules.guards_proposal_requests()
-                    && self.proposals.find(&change.target, request.digest()).is_some()
-                {
-                    // FOLD-Q11: the request's digest is the proposal's ID, so it must be unique.
-                    return refuse("identical", IDENTICAL_REQUEST);
-                }
-                return self.try_proposal(request.digest(), signer.keyid, change).map(Some);
+                self.decide_submission(request.digest(), signer.keyid, change).map(Some)
             }
             ProposalAction::Disable { proposer } => {
-                return self.check_may_control(signer.keyid, proposer).map(|()| None);
+                self.check_may_control(signer.keyid, proposer).map(|()| None)
             }
             ProposalAction::Enable { proposer } => {
-                return self.check_may_enable(signer.keyid, proposer).map(|()| None);
+                self.check_may_enable(signer.keyid, proposer).map(|()| None)
             }
             ProposalAction::Approve { target, proposal }
             | ProposalAction::Reject { target, proposal }
-            | ProposalAction::EndHold { target, proposal } => (target, *proposal),
-        };
+            | ProposalAction::EndHold { target, proposal } => {
+                self.decide_update(action, signer, target, *proposal).map(Some)
+            }
+        }
+    }
+
+    /// Checks a submitted change, and returns its new proposal. `id` is the digest of the request.
+    fn decide_submission(&self, id: Digest, author: KeyId, change: &ProposedChange) -> Verdict<Proposal> {
+        if self.genesis.rules.guards_proposal_requests() && self.proposals.find(&change.target, id).is_some()
+        {
+            // FOLD-Q11: the request's digest is the proposal's ID, so it must be unique.
+            return refuse("identical", IDENTICAL_REQUEST);
+        }
+        self.try_proposal(id, author, change)
+    }
+
+    /// Checks an approval, a rejection or the end of a hold, and returns the proposal as it would be afterwards.
+    fn decide_update(
+        &self,
+        action: &ProposalAction,
+        signer: Party,
+        target: &TargetId,
+        id: Digest,
+    ) -> Verdict<Proposal> {
         let Some(mut proposal) = self.proposals.find(target, id).cloned() else {
             return refuse("unknown", format!("{target} has no proposal {id}"));
         };
@@ -375,7 +396,7 @@ impl ReplicatedState {
             let cause = why_action_does_not_apply(action, &proposal, &signer);
             return refuse("state", format!("{cause}: {proposal}"));
         }
-        Ok(Some(proposal))
+        Ok(proposal)
     }
 
     /// Applies a request that [`Self::decide_proposal_request`] has accepted with the result `decided`.
@@ -400,10 +421,14 @@ impl ReplicatedState {
                 changes.push(proposal_change(&proposal));
             }
             *stored = proposal;
-            return;
+        } else {
+            self.add_proposal(proposal, changes);
         }
+    }
 
-        // The proposal is new. A proposer's counts towards its hourly budget.
+    /// Stores a new proposal, and appends the resulting change.
+    fn add_proposal(&mut self, mut proposal: Proposal, changes: &mut Vec<FoldChange>) {
+        // A proposer's proposal counts towards its hourly budget.
         if proposal.is_from_proposer {
             let times = &mut self.proposals.proposers.entry(proposal.author.keyid).or_default().submitted_ms;
             times.retain(|time| proposal.submitted_ms.since(*time) < PLAN_HISTORY_RETENTION);

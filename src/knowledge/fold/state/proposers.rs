@@ -53,24 +53,35 @@ impl ReplicatedState {
         Ok(())
     }
 
-    /// Returns the keys that have disabled the proposer, and whose requests the operator may undo (FOLD-Q9).
+    /// Returns the keys that have disabled the proposer, and whose requests the operator may undo: its own, and
+    /// those that it may take over from operators who can no longer undo them (FOLD-Q9).
     fn disablers_overruled_by(&self, operator: KeyId, proposer: &Proposer) -> Vec<KeyId> {
         let targets = self.guarded_targets(proposer);
-        let scope = self.operators.scope_of(operator);
-        let owner = self.operators.find_by_key(operator).map(|operator| &operator.owner);
-        // FOLD-Q11: to undo another's request, an operator needs all of the proposer's targets in scope, and
-        // must act for the owner of one.
-        let may_take_over = targets.iter().all(|target| scope.covers(&target.id))
-            && (targets.is_empty() || targets.iter().any(|target| Some(&target.owner) == owner));
-        let cannot_undo_own_request = |by: KeyId| {
-            self.operators.find_by_key(by).is_none()
-                || self.operations.suspended.contains(&by)
-                || !self.operators.scope_of(by).allows(RequestKind::Resume)
-                || !self.covers_any(by, &targets)
-        };
+        let may_take_over = self.may_take_over(operator, &targets);
         let record = self.proposals.proposer(proposer.key_id());
         let disablers = record.into_iter().flat_map(|record| record.disabled_by.keys().copied());
-        disablers.filter(|by| *by == operator || (may_take_over && cannot_undo_own_request(*by))).collect()
+        let may_undo =
+            |by: &KeyId| *by == operator || (may_take_over && !self.can_undo_own_request(*by, &targets));
+        disablers.filter(may_undo).collect()
+    }
+
+    /// Returns whether the operator may undo another's request to disable a proposer of these targets. It needs
+    /// all of them in scope, and must act for the owner of one (FOLD-Q11).
+    fn may_take_over(&self, operator: KeyId, targets: &[&Target]) -> bool {
+        let scope = self.operators.scope_of(operator);
+        let owner = self.operators.find_by_key(operator).map(|operator| &operator.owner);
+        let covers_all = targets.iter().all(|target| scope.covers(&target.id));
+        let owns_one = targets.iter().any(|target| Some(&target.owner) == owner);
+        covers_all && (owns_one || targets.is_empty())
+    }
+
+    /// Returns whether the key that disabled a proposer of these targets still has the right to enable it.
+    fn can_undo_own_request(&self, key: KeyId, targets: &[&Target]) -> bool {
+        let is_active_operator =
+            self.operators.find_by_key(key).is_some() && !self.operations.suspended.contains(&key);
+        is_active_operator
+            && self.operators.scope_of(key).allows(RequestKind::Resume)
+            && self.covers_any(key, targets)
     }
 
     pub(super) fn disable_proposer(&mut self, operator: Party, name: &str) {

@@ -201,6 +201,25 @@ impl ReplicatedState {
         if self.genesis.rules.tracks_senders() {
             periods::align(&self.genesis, &self.histories, &mut readings);
         }
+        MergedWindow {
+            window: closing.window,
+            cycle: self.cycle,
+            closed_at: now,
+            finality,
+            reporters: self.missed_samples_by_reporter(closing, trusted),
+            readings,
+            series,
+            by_report: self.per_report_values(&counted),
+            uneven,
+        }
+    }
+
+    /// Returns each replica that has reported the window, with the samples that it may have missed.
+    fn missed_samples_by_reporter(
+        &self,
+        closing: &ClosingWindow,
+        trusted: &ReportsByReplica,
+    ) -> Vec<(ReplicaIndex, MissedSamples)> {
         let reporters = closing.reports.values().map(|report| {
             let header = &report.header;
             // COND-R4, MERGE-12: a report that was not merged counts as having missed everything.
@@ -208,17 +227,7 @@ impl ReplicatedState {
                 self.selections.lookup(header.selection).is_ok() && trusted.contains_key(&header.replica);
             (header.replica, if is_merged { header.missed.clone() } else { MissedSamples::Anything })
         });
-        MergedWindow {
-            window: closing.window,
-            cycle: self.cycle,
-            closed_at: now,
-            finality,
-            reporters: reporters.collect(),
-            readings,
-            series,
-            by_report: self.per_report_values(&counted),
-            uneven,
-        }
+        reporters.collect()
     }
 
     /// Returns the values from each individual report, for every policy that compares several series
@@ -253,9 +262,8 @@ fn reads_single_series(genesis: &Genesis) -> bool {
 }
 
 /// Sets the reading of each conservation check to unknown if one of its sums may lack series (MERGE-12). Such
-/// a check balances inflow, outflow and stock, so a missing part would look like a leak. The two functions
-/// return whether too few reports cover a selector, because it is new or because they lack some of its
-/// series.
+/// a check balances inflow, outflow and stock, so a missing part would look like a leak. A selector
+/// `is_too_new` if too few reports were made with it, and `is_incomplete` if too few have all its series.
 fn invalidate_partial_balances(
     genesis: &Genesis,
     closed: &mut MergedWindow,
@@ -273,9 +281,9 @@ fn invalidate_partial_balances(
     for (policy, reading) in genesis.policies.iter().zip(&mut closed.readings) {
         let Condition::Conservation { outflow, stock, .. } = &policy.condition else { continue };
         let inflow = &policy.indicator.selector;
-        if [inflow, outflow, stock].into_iter().any(expects_values)
-            && (is_partial(outflow) || is_partial(stock) || is_incomplete(inflow))
-        {
+        let is_balance_due = || [inflow, outflow, stock].into_iter().any(expects_values);
+        let may_lack_series = || is_partial(outflow) || is_partial(stock) || is_incomplete(inflow);
+        if is_balance_due() && may_lack_series() {
             *reading = IndicatorReading::Unknown;
         }
     }

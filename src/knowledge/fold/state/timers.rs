@@ -42,17 +42,18 @@ impl ReplicatedState {
         if !self.genesis.rules.accepts_proposals() {
             return;
         }
-        let mut shards = BTreeSet::new();
+        let mut changed_shards = BTreeSet::new();
         // This window's own cycle has not planned yet, so its plans come after the stop.
         let last_stopped_cycle = CycleNumber::new(self.cycle.number().saturating_sub(1));
         for index in 0..self.genesis.targets.len() {
             let has_plan = self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
-            let ended = self.operations.remove_ended_stops(index, now, last_stopped_cycle, has_plan);
-            let frozen = self.hold_frozen_plan(index, now);
-            for update in ended.into_iter().map(|key| self.stop_ended(key)).chain(frozen) {
+            let ended_stops = self.operations.remove_ended_stops(index, now, last_stopped_cycle, has_plan);
+            let withdrawal_by_calendar = self.hold_frozen_plan(index, now);
+            let stop_updates = ended_stops.into_iter().map(|key| self.stop_ended(key));
+            for update in stop_updates.chain(withdrawal_by_calendar) {
                 let target = self.genesis.targets[index].id.clone();
                 changes.push(FoldChange::Target { target, fact: Box::new(update) });
-                shards.insert(index / SHARD_TARGETS);
+                changed_shards.insert(index / SHARD_TARGETS);
             }
         }
 
@@ -61,10 +62,10 @@ impl ReplicatedState {
         for (target, key) in self.operations.removed.lift_ended(now) {
             changes.push(FoldChange::Target { target, fact: Box::new(self.stop_ended(key)) });
         }
-        if !shards.is_empty() {
+        if !changed_shards.is_empty() {
             self.operations.end_unused_stops_of_all();
         }
-        for shard in shards {
+        for shard in changed_shards {
             self.renew_head(shard, changes);
         }
     }

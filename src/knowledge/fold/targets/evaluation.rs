@@ -18,7 +18,12 @@ use crate::{
         snapshot::{IndicatorObservation, PendingAdvice},
     },
 };
-use quorate_documents::{advice::Advice, genesis::Genesis, plan::PlanReason, policy::Selector};
+use quorate_documents::{
+    advice::Advice,
+    genesis::Genesis,
+    plan::{Plan, PlanReason},
+    policy::{Policy, Selector},
+};
 use quorate_types::{CommitteeSize, Digest, TargetId, UnixMillis};
 
 impl TargetTable {
@@ -97,16 +102,15 @@ impl TargetTable {
                 (None, _) | (_, None) => false,
             };
             let is_due = record.evaluation_due_at(controls).is_some_and(|due| end >= due);
-            // FOLD-E12: a plan that added workers goes on to wait for a measurement of its gain, for a
-            // limited time.
-            if is_due {
-                record.await_gain(end, genesis);
-            } else if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
-                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
-            }
             if !is_due {
+                if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
+                    // FOLD-E12: the gain from added workers was not measured in time.
+                    changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
+                }
                 continue;
             }
+            // FOLD-E12: a plan that added workers goes on to wait for a measurement of its gain.
+            record.await_gain(end, genesis);
             // Nothing is pending if the plan now waits for its gain.
             let Some(pending) = record.pending.take() else { continue };
             let plan = if record.newest_plan_is_fallback() {
@@ -120,15 +124,10 @@ impl TargetTable {
                 Some(effect) => effect,
                 None => PlanEffect::Inconclusive,
             };
-            let is_policys_choice =
-                plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
-            // FOLD-S9: a worse result counts towards halting the template, unless the plan added capacity
-            // that is kept.
             if effect == PlanEffect::Worse
-                && is_policys_choice
-                && genesis.rules.halts_templates()
+                && let Some(plan) = plan
                 && let Some(policy) = pending.policy(genesis)
-                && !plan.is_some_and(|plan| keeps_added_capacity(plan, policy, genesis.rules))
+                && counts_towards_halt(plan, policy, genesis)
             {
                 self.setbacks.record_failure(&policy.name, &target.id, closed.closed_at, genesis); // FOLD-S9
             }
@@ -264,6 +263,12 @@ impl TargetTable {
         }
         changes
     }
+}
+
+/// Returns whether a plan that made things worse counts towards halting its policy's template (FOLD-S9).
+fn counts_towards_halt(plan: &Plan, policy: &Policy, genesis: &Genesis) -> bool {
+    let is_policys_choice = !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal);
+    genesis.rules.halts_templates() && is_policys_choice && !keeps_added_capacity(plan, policy, genesis.rules)
 }
 
 fn build_shadow_outcome_change(

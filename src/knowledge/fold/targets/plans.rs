@@ -31,6 +31,7 @@ use super::{PlanOrigin, TargetTable, build_plan_effect_change, drop_old_plans, p
 use crate::{
     fold::{
         effect::PlanAwaitingEvaluation, operations::OperatorState, provenance::MAX_PLANS_ACCEPTING_RECEIPTS,
+        record::TargetRecord,
     },
     log::{
         change::{FoldChange, PlanEffect},
@@ -43,7 +44,7 @@ use quorate_documents::{
     genesis::{ChangingTargets, Genesis, MAX_PLANS_PER_HOUR},
     plan::{DesiredState, Plan, PlanReason},
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Digest, UnixMillis};
 
 impl TargetTable {
     /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
@@ -67,17 +68,7 @@ impl TargetTable {
         let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         let plan = certified.document();
         let digest = certified.digest();
-        if digest == record.state.newest_plan {
-            return Err(PlanRefusal::Duplicate); // FOLD-P2
-        }
-
-        // The plan must have been derived from the target's newest plan.
-        if plan.prev != record.state.newest_plan || plan.seq <= record.state.newest_seq {
-            return Err(PlanRefusal::Superseded); // FOLD-P2
-        }
-        if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
-            return Err(PlanRefusal::Late); // FOLD-P3
-        }
+        check_plan_is_current(plan, digest, record, genesis, now)?;
 
         // Rollbacks and notifications must not wait for other targets.
         let is_exempt =
@@ -89,12 +80,7 @@ impl TargetTable {
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
         record.track_plan(now);
 
-        // FOLD-E1: the previous plan's effect can no longer be told apart from this plan's.
-        let superseded = record.pending.take().map(|pending| {
-            record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
-            build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
-        });
-        let superseded = superseded.or_else(|| record.settle_gain(PlanEffect::Inconclusive, genesis));
+        let superseded = end_previous_evaluation(record, plan, genesis);
         record.state.failed = None; // FOLD-E5
         if plan.reason != PlanReason::Rollback {
             record.unapplied_rollbacks = 0;
@@ -179,6 +165,43 @@ impl TargetTable {
             record.change_in_progress_until(target, operations.target(index), now).is_some()
         })
     }
+}
+
+/// Ends the evaluation of the target's previous plan, whose effect can no longer be told apart from that of
+/// `new_plan` (FOLD-E1). Returns its inconclusive effect, unless it was already evaluated.
+fn end_previous_evaluation(
+    record: &mut TargetRecord,
+    new_plan: &Plan,
+    genesis: &Genesis,
+) -> Option<FoldChange> {
+    let Some(pending) = record.pending.take() else {
+        // A plan that added workers may still wait for a measurement of its gain.
+        return record.settle_gain(PlanEffect::Inconclusive, genesis);
+    };
+    record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
+    Some(build_plan_effect_change(&new_plan.target, &pending, PlanEffect::Inconclusive))
+}
+
+/// Checks that a plan with this `digest` is new, follows the target's newest plan and is not too old to be logged.
+fn check_plan_is_current(
+    plan: &Plan,
+    digest: Digest,
+    record: &TargetRecord,
+    genesis: &Genesis,
+    now: UnixMillis,
+) -> Result<(), PlanRefusal> {
+    if digest == record.state.newest_plan {
+        return Err(PlanRefusal::Duplicate); // FOLD-P2
+    }
+
+    // The plan must have been derived from the target's newest plan.
+    if plan.prev != record.state.newest_plan || plan.seq <= record.state.newest_seq {
+        return Err(PlanRefusal::Superseded); // FOLD-P2
+    }
+    if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
+        return Err(PlanRefusal::Late); // FOLD-P3
+    }
+    Ok(())
 }
 
 /// Adds a plan of `policy` to a target's recent plans, from which cooldowns and hourly budgets are computed

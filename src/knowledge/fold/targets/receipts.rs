@@ -20,7 +20,10 @@
 
 use super::{TargetTable, push_bounded};
 use crate::{
-    fold::{claim::AgentReportedState, record::MAX_RECEIPT_DIGESTS},
+    fold::{
+        claim::AgentReportedState,
+        record::{MAX_RECEIPT_DIGESTS, TargetRecord},
+    },
     log::{change::ReceiptOrder, refusal::ReceiptRefusal},
 };
 use quorate_documents::{
@@ -72,29 +75,8 @@ impl TargetTable {
             ReceiptOrder::Late => return false,
         }
 
-        // FOLD-A4: a receipt for an older plan than the last reported one describes a past state.
-        if receipt.seq >= record.reported {
-            record.reported = receipt.seq;
-            record.claim = match record.claim {
-                Some(claimed) if record.state.state == receipt.after => {
-                    // FOLD-D2: the same state leaves a dispute unchanged.
-                    Some(claimed.with_newer_receipt(receipt.seq, body))
-                }
-                Some(_) | None => {
-                    record.state.contradiction = None; // FOLD-D2: a different state ends the dispute.
-                    Some(AgentReportedState::new(receipt.seq, body))
-                }
-            };
-            record.state.state = receipt.after; // FOLD-A4
-        }
-
-        // FOLD-A5: remember which occurrence of the symptom was notified, so that it is not notified again.
-        if let DesiredState::Told { policy, since } = receipt.after
-            && let Some((_, record)) =
-                record.state.records.iter_mut().find(|(name, _)| notification_name(name) == Some(policy))
-        {
-            record.told = Some(since); // FOLD-A5
-        }
+        record_reported_state(record, receipt, body);
+        record_notification(record, receipt);
         if receipt.plan == record.state.newest_plan
             && matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {})
             && let Some(plan) = record.state.recent_plans.last_mut()
@@ -102,25 +84,59 @@ impl TargetTable {
             plan.applied = true; // FOLD-P5
         }
 
-        // Update the plan's pending evaluation, if it has one.
-        let Some(pending) = record.pending.as_mut().filter(|pending| pending.plan == receipt.plan) else {
-            return false;
-        };
-        let was_applied = pending.applied;
-        match receipt.outcome {
-            ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
-                pending.applied = true;
-                pending.answered = true;
-            }
-            ReceiptOutcome::Reverted {} => {
-                pending.applied = false;
-                pending.answered = true;
-            }
-            // An applied plan stays in force, even if another agent or a later attempt refuses it.
-            ReceiptOutcome::Refused { .. } => pending.answered = true,
-            // The rest of the plan may still be applied.
-            ReceiptOutcome::Partial {} => {}
-        }
-        pending.applied && !was_applied
+        update_pending_evaluation(record, receipt)
     }
+}
+
+/// Stores the state that a receipt reports as the target's state (FOLD-A4). `body` is the receipt's digest.
+fn record_reported_state(record: &mut TargetRecord, receipt: &Receipt, body: Digest) {
+    if receipt.seq < record.reported {
+        return; // A receipt for an older plan than the last reported one describes a past state.
+    }
+    record.reported = receipt.seq;
+    record.claim = match record.claim {
+        Some(claimed) if record.state.state == receipt.after => {
+            // FOLD-D2: the same state leaves a dispute unchanged.
+            Some(claimed.with_newer_receipt(receipt.seq, body))
+        }
+        Some(_) | None => {
+            record.state.contradiction = None; // FOLD-D2: a different state ends the dispute.
+            Some(AgentReportedState::new(receipt.seq, body))
+        }
+    };
+    record.state.state = receipt.after; // FOLD-A4
+}
+
+/// Stores which occurrence of a symptom the receipt has notified, if any, so that it is not notified again
+/// (FOLD-A5).
+fn record_notification(record: &mut TargetRecord, receipt: &Receipt) {
+    let DesiredState::Told { policy, since } = receipt.after else { return };
+    let mut track_records = record.state.records.iter_mut();
+    if let Some((_, track_record)) = track_records.find(|(name, _)| notification_name(name) == Some(policy)) {
+        track_record.told = Some(since);
+    }
+}
+
+/// Records the receipt's outcome in its plan's pending evaluation, if there is one. Returns whether the plan
+/// changes from not applied to applied.
+fn update_pending_evaluation(record: &mut TargetRecord, receipt: &Receipt) -> bool {
+    let Some(pending) = record.pending.as_mut().filter(|pending| pending.plan == receipt.plan) else {
+        return false;
+    };
+    let was_applied = pending.applied;
+    match receipt.outcome {
+        ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
+            pending.applied = true;
+            pending.answered = true;
+        }
+        ReceiptOutcome::Reverted {} => {
+            pending.applied = false;
+            pending.answered = true;
+        }
+        // An applied plan stays in force, even if another agent or a later attempt refuses it.
+        ReceiptOutcome::Refused { .. } => pending.answered = true,
+        // The rest of the plan may still be applied.
+        ReceiptOutcome::Partial {} => {}
+    }
+    pending.applied && !was_applied
 }

@@ -40,21 +40,10 @@ impl CountedReports<'_> {
         filter: Option<&LabelFilter>,
         query: Query,
     ) -> MergedIndicator {
-        let selector = &indicator.selector;
-        let mut readings = Vec::with_capacity(self.counted);
-        let mut without_samples = 0;
-        for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
-            if self.is_usable_for_selector(group, selector) {
-                let reading = match filter {
-                    Some(filter) => indexed.read_filtered(indicator, filter, query),
-                    None => indexed.read(indicator, query),
-                };
-                if reading.value.is_none() && reading.is_complete {
-                    without_samples += group.reports;
-                }
-                readings.push((reading, group.reports));
-            }
-        }
+        let readings = self.read_usable_reports(indicator, filter, query);
+        let proves_silence = |reading: &ReportReading| reading.value.is_none() && reading.is_complete;
+        let silent_reports: usize =
+            readings.iter().filter(|(reading, _)| proves_silence(reading)).map(|(_, reports)| reports).sum();
 
         let all_readings =
             || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
@@ -63,11 +52,8 @@ impl CountedReports<'_> {
         let treats_missing_as_zero = indicator.statistic == Statistic::Increase
             && !query.needs_sample
             && with_value().count() >= self.size.weak_quorum();
-        let mut zero_count = 0;
-        if treats_missing_as_zero {
-            zero_count = without_samples;
-            without_samples = 0;
-        }
+        let (zero_count, without_samples) =
+            if treats_missing_as_zero { (silent_reports, 0) } else { (0, silent_reports) };
 
         // This merges whichever `value` is taken from each reading.
         let merge = |value: &dyn Fn(&ReportReading) -> Option<Interval>| {
@@ -85,6 +71,27 @@ impl CountedReports<'_> {
             increases,
             continuity: self.merge_continuity(&all_readings().map(|reading| reading.continuity)),
         }
+    }
+
+    /// Reads the indicator from each group of identical reports that may count for it. Returns each reading with the
+    /// number of reports in its group.
+    fn read_usable_reports(
+        &self,
+        indicator: &Indicator,
+        filter: Option<&LabelFilter>,
+        query: Query,
+    ) -> Vec<(ReportReading, usize)> {
+        let mut readings = Vec::with_capacity(self.counted);
+        for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
+            if self.is_usable_for_selector(group, &indicator.selector) {
+                let reading = match filter {
+                    Some(filter) => indexed.read_filtered(indicator, filter, query),
+                    None => indexed.read(indicator, query),
+                };
+                readings.push((reading, group.reports));
+            }
+        }
+        readings
     }
 
     /// Returns the longest export interval that f + 1 reports reach, so that faulty replicas cannot inflate
