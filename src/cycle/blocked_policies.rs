@@ -6,7 +6,7 @@
 use crate::{Cycle, TelemetryProblemTracker, UndecidedReason};
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Condition, Statistic, split_instance_name},
+    policy::{Condition, Indicator, Policy, Statistic, split_instance_name},
     reading::IndicatorReading,
 };
 use quorate_knowledge::fold::ReplicatedState;
@@ -160,18 +160,9 @@ fn explain_missing_series(
     if status.by != REASON_METRIC_NEVER_SEEN {
         return status;
     }
-    let Some((_, indices)) = genesis.declarations().find(|(declared, _)| declared.name == status.policy)
-    else {
+    let Some((policy, indicator)) = never_sampled_input(&status.policy, genesis, readings) else {
         return status;
     };
-    // The first instance stands for all instances of a template.
-    let index = indices.start;
-    let Some(policy) = genesis.policies[indices].first() else { return status };
-    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    let mut indicator_readings = indicators.zip(genesis.readings_for_policy(index, readings));
-    let never_sampled = indicator_readings
-        .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }));
-    let Some((indicator, _)) = never_sampled else { return status };
     let name = indicator.selector.name.escape_debug();
     match catalog.explain_missing_value(indicator) {
         MissingValueDiagnosis::Nothing => {
@@ -188,6 +179,23 @@ fn explain_missing_series(
         }
     }
     status
+}
+
+/// Returns the policy with this name, and its first input that has never had a sample. A template is represented
+/// by its first instance.
+fn never_sampled_input<'a>(
+    name: &str,
+    genesis: &'a Genesis,
+    readings: &[IndicatorReading],
+) -> Option<(&'a Policy, &'a Indicator)> {
+    let (_, mut indices) = genesis.declarations().find(|(declared, _)| declared.name == name)?;
+    let index = indices.next()?;
+    let policy = &genesis.policies[index];
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
+    let (indicator, _) = indicators
+        .zip(genesis.readings_for_policy(index, readings))
+        .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))?;
+    Some((policy, indicator))
 }
 
 /// Lists the policies that cannot determine whether their condition holds, either because their metric's

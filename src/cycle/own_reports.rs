@@ -8,6 +8,7 @@ use crate::{Cycle, CycleOutput, Purpose, SigningRecord, reports::NO_CONSENSUS_PR
 use quorate_documents::{
     genesis::Genesis,
     observation::{MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary},
+    rules::Rules,
 };
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand, SharedBody};
 use quorate_monitor::UnseenSources;
@@ -90,54 +91,54 @@ impl Cycle {
 /// carries. That form lists only sources that the current policies and targets name, because every replica
 /// has the same list of those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
-    let UnseenSources {
-        // Samples of any source may have been lost.
-        anything,
-        // These sources may have lost samples, and so may unlisted ones if `others` is set.
-        sources,
-        others,
-        // The silence of these sources proves nothing, nor that of unlisted ones if `unheard_others` is set.
-        unheard,
-        unheard_others,
-        selection: _,
-    } = unseen;
     let rules = genesis.rules;
     let named_sources = genesis.named_sources();
-    let only_named = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
-        sources.iter().filter(|source| named_sources.contains(source)).cloned().collect()
-    };
-    let to_unconfirmed = |sources: &BTreeSet<SourceId>, others: bool| {
-        if sources.is_empty() && !others {
-            UnconfirmedSources::Nobody
-        } else {
-            UnconfirmedSources::from_sources(only_named(sources), &named_sources, rules)
-        }
-    };
     if rules.partial_values_are_bounds() {
-        // MERGE-14: from rules 3 on, the samples that did arrive count as a lower bound, however the others
-        // were lost. So every kind of loss is reported as `unheard`.
-        let unheard = if *anything {
-            UnconfirmedSources::Anybody
-        } else {
-            let lost_or_unheard = sources.union(unheard).cloned().collect();
-            to_unconfirmed(&lost_or_unheard, *others || *unheard_others)
-        };
-        return MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() });
+        return encode_as_unconfirmed(unseen, &named_sources, rules);
     }
-    if *anything {
+    if unseen.anything {
         return MissedSamples::Anything;
     }
-    // Under rules 1, a report can state only that nothing or anything was missed.
+    let has_lost_samples = !unseen.sources.is_empty() || unseen.others;
     if !rules.reports_name_missed_sources() {
-        return if sources.is_empty() && !others { MissedSamples::Nothing } else { MissedSamples::Anything };
+        // Under rules 1, a report can state only that nothing or anything was missed.
+        return if has_lost_samples { MissedSamples::Anything } else { MissedSamples::Nothing };
     }
-    let named = only_named(sources);
-    let misses_unnamed_sources = *others || named.len() < sources.len();
+    let named = only_named(&unseen.sources, &named_sources);
+    let misses_unnamed_sources = unseen.others || named.len() < unseen.sources.len();
     // The digest identifies the list of named sources, and stands for every source outside it.
     let unnamed = misses_unnamed_sources.then(|| Digest::of_value(&named_sources));
-    MissedSamples::from_sources(MissedSources {
-        named,
-        unnamed,
-        unheard: to_unconfirmed(unheard, *unheard_others),
-    })
+    // These sources may not have reached this replica, so their silence proves nothing.
+    let unheard = to_unconfirmed(&unseen.unheard, unseen.unheard_others, &named_sources, rules);
+    MissedSamples::from_sources(MissedSources { named, unnamed, unheard })
+}
+
+/// Reports every source that may have lost samples as merely unconfirmed. From rules 3 on, the samples that did
+/// arrive count as a lower bound, however the others were lost (MERGE-14).
+fn encode_as_unconfirmed(unseen: &UnseenSources, named: &BTreeSet<&SourceId>, rules: Rules) -> MissedSamples {
+    let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
+    let unheard = if *anything {
+        UnconfirmedSources::Anybody
+    } else {
+        let lost_or_unheard = sources.union(unheard).cloned().collect();
+        to_unconfirmed(&lost_or_unheard, *others || *unheard_others, named, rules)
+    };
+    MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() })
+}
+
+/// Encodes the unconfirmed `sources` against the `named` ones. `has_others` is set if that list is incomplete.
+fn to_unconfirmed(
+    sources: &BTreeSet<SourceId>,
+    has_others: bool,
+    named: &BTreeSet<&SourceId>,
+    rules: Rules,
+) -> UnconfirmedSources {
+    if sources.is_empty() && !has_others {
+        return UnconfirmedSources::Nobody;
+    }
+    UnconfirmedSources::from_sources(only_named(sources, named), named, rules)
+}
+
+fn only_named(sources: &BTreeSet<SourceId>, named: &BTreeSet<&SourceId>) -> BTreeSet<SourceId> {
+    sources.iter().filter(|source| named.contains(source)).cloned().collect()
 }

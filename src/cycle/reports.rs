@@ -63,18 +63,22 @@ impl DoubleReportDetector {
         }
         received.insert(window, report);
         if received.len() > MAX_RETAINED_WINDOWS {
-            // Evict a window that is too old to matter, or else the one furthest in the future.
-            let first_retained =
-                closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
-            let oldest_has_expired =
-                received.first_key_value().is_some_and(|(oldest, _)| oldest.index() < first_retained);
-            if oldest_has_expired {
-                received.pop_first();
-            } else {
-                received.pop_last();
-            }
+            evict_one_report(received, closed);
         }
         None
+    }
+}
+
+/// Evicts a report that is too old to matter, or else the one furthest in the future. `closed` is the newest
+/// closed window.
+fn evict_one_report(reports: &mut BTreeMap<WindowIndex, SignedReport>, closed: Option<WindowIndex>) {
+    let first_retained = closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
+    let oldest_has_expired =
+        reports.first_key_value().is_some_and(|(oldest, _)| oldest.index() < first_retained);
+    if oldest_has_expired {
+        reports.pop_first();
+    } else {
+        reports.pop_last();
     }
 }
 

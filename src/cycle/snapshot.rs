@@ -13,7 +13,7 @@ use std::{io, sync::Arc};
 use crate::Cycle;
 use quorate_analyze::Analyzer;
 use quorate_consensus::{SnapshotId, SnapshotTooLarge, StateSnapshot, limits::SNAPSHOT_CHUNK_BYTES};
-use quorate_documents::root::VerifiedRoot;
+use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
 use quorate_knowledge::fold::{ReplicatedState, RestoreError, VerifiedPlans};
 use quorate_types::Digest;
 
@@ -119,17 +119,7 @@ impl Cycle {
             (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
             (_, None) => self.state.decode_state_reusing(&mut rest, verified)?,
         };
-        let mut analyzer: Analyzer =
-            borsh::from_slice(rest).map_err(|error| RestoreError::Malformed(error.to_string()))?;
-        if analyzer.is_outdated(state.genesis()) {
-            // FOLD-N7, FOLD-N9: a new rules version or window length resets the detectors.
-            analyzer = analyzer.renew(state.genesis());
-        }
-        if !analyzer.matches_genesis(state.genesis()) {
-            return Err(RestoreError::Unsound(
-                "the snapshot's analyzer state does not match the current policies",
-            ));
-        }
+        let analyzer = decode_analyzer(rest, state.genesis())?;
 
         // Nothing can fail from here on. Discard what was derived from the old state.
         self.state = state;
@@ -148,6 +138,22 @@ impl Cycle {
             .map_err(|error| RestoreError::Malformed(error.to_string()))?;
         Ok(self.state.decode_state(state)?.with_next_root(next))
     }
+}
+
+/// Decodes a snapshot's analyzer, and checks that it matches the policies of that snapshot's `genesis`.
+fn decode_analyzer(bytes: &[u8], genesis: &Genesis) -> Result<Analyzer, RestoreError> {
+    let mut analyzer: Analyzer =
+        borsh::from_slice(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    if analyzer.is_outdated(genesis) {
+        // FOLD-N7, FOLD-N9: a new rules version or window length resets the detectors.
+        analyzer = analyzer.renew(genesis);
+    }
+    if !analyzer.matches_genesis(genesis) {
+        return Err(RestoreError::Unsound(
+            "the snapshot's analyzer state does not match the current policies",
+        ));
+    }
+    Ok(analyzer)
 }
 
 /// A writer that splits its input into chunks as [`StateSnapshot::from_bytes`] does, so that a large state is

@@ -16,7 +16,7 @@ use quorate_knowledge::{
         uneven_telemetry::{TelemetryDifference, UnevenTelemetry},
     },
 };
-use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
+use quorate_types::{Quantity, ReplicaIndex, SourceId, UnixMillis};
 
 /// The number of windows in which a telemetry problem must appear before the status shows it. A restart
 /// usually causes such problems in up to two windows.
@@ -140,22 +140,10 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };
     // Lost samples can leave a range without an upper end.
-    let is_sum_over_period = policy.over.is_some();
     let is_quantile = policy.indicator.statistic.quantile().is_some();
-    let is_only_lower_bound = value.is_unbounded() && !value.is_unbounded_below() && !is_quantile;
     let is_too_wide = match &policy.condition {
-        // Even the lowest possible sum is above the threshold (`enter`), so the symptom is ruled out.
-        Condition::Threshold { side: ThresholdSide::Below, enter, .. }
-            if is_sum_over_period && value.low > *enter =>
-        {
-            false
-        }
-        // A lower bound can never prove that the value is below a threshold.
-        Condition::Threshold { side: ThresholdSide::Below, .. } if is_only_lower_bound => true,
-        // After one loss, a sum is only a lower bound for its whole period, but it still includes all new
-        // events.
-        Condition::Threshold { .. } if is_sum_over_period && value.is_unbounded() => false,
-        Condition::Threshold { .. } | Condition::Failing(_) => straddles_threshold(policy, value),
+        Condition::Threshold { side, enter, .. } => is_too_wide_for_threshold(policy, *side, *enter, value),
+        Condition::Failing(_) => straddles_threshold(policy, value),
         Condition::Capacity(_)
         | Condition::Goal(_)
         | Condition::Brake { .. }
@@ -167,6 +155,31 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
     is_too_wide.then_some(UndecidedReason::Range(value))
+}
+
+/// Returns whether a range is too wide for a policy to decide on which side of its `threshold` the value lies.
+fn is_too_wide_for_threshold(
+    policy: &Policy,
+    side: ThresholdSide,
+    threshold: Quantity,
+    value: Interval,
+) -> bool {
+    let is_sum_over_period = policy.over.is_some();
+    if side == ThresholdSide::Below {
+        if is_sum_over_period && value.low > threshold {
+            return false; // Even the lowest possible sum is above the threshold, so the symptom is ruled out.
+        }
+        let is_quantile = policy.indicator.statistic.quantile().is_some();
+        let is_only_lower_bound = value.is_unbounded() && !value.is_unbounded_below() && !is_quantile;
+        if is_only_lower_bound {
+            return true; // A lower bound can never prove that the value is below a threshold.
+        }
+    }
+    if is_sum_over_period && value.is_unbounded() {
+        // After one loss, a sum is only a lower bound for its whole period, but it still includes all new events.
+        return false;
+    }
+    straddles_threshold(policy, value)
 }
 
 /// Returns whether some values in the range meet the policy's threshold and others do not.

@@ -31,6 +31,36 @@ pub(crate) fn check_cooldowns(
 ) -> Result<(), HoldReason> {
     let now = snapshot.now;
     let window = snapshot.genesis.parameters.window;
+    check_policy_cooldown(snapshot, policy, action, target, state)?;
+
+    let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
+    if !skips_target_cooldown(snapshot, policy, state)
+        && let Some(until) = cooldown_end(state.recent_plans.iter(), cooldown)
+        && now < until
+    {
+        return Err(HoldReason::TargetCooldown { until });
+    }
+
+    let budgeted_plans = || state.charged_plans(snapshot.genesis.rules);
+    check_hourly_limit(now, budgeted_plans().map(|plan| plan.at), target.plans_per_hour)
+        .map_err(|until| HoldReason::PlansPerHour { until })?;
+    // PLAN-18: apply the policy's own hourly limit.
+    let policy_limit = action.controls.plans_per_hour.unwrap_or(u32::MAX);
+    let own_plan_times = budgeted_plans().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
+    check_hourly_limit(now, own_plan_times, policy_limit)
+        .map_err(|until| HoldReason::PolicyPlansPerHour { until })
+}
+
+/// Checks that the policy's own cooldown has passed, and that its last plan for the target has been evaluated.
+fn check_policy_cooldown(
+    snapshot: &Snapshot<'_>,
+    policy: &Policy,
+    action: &PolicyAction,
+    target: &Target,
+    state: &TargetState,
+) -> Result<(), HoldReason> {
+    let now = snapshot.now;
+    let window = snapshot.genesis.parameters.window;
     // PLAN-14: back off after plans that made things worse.
     let failures = state.records.get(&policy.name).map_or(0, |record| record.failures_in_a_row);
     if failures >= MAX_CONSECUTIVE_FAILURES {
@@ -52,23 +82,7 @@ pub(crate) fn check_cooldowns(
     if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
         return Err(HoldReason::Judging { by: judging.by });
     }
-
-    let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
-    if !skips_target_cooldown(snapshot, policy, state)
-        && let Some(until) = cooldown_end(state.recent_plans.iter(), cooldown)
-        && now < until
-    {
-        return Err(HoldReason::TargetCooldown { until });
-    }
-
-    let budgeted_plans = || state.charged_plans(snapshot.genesis.rules);
-    check_hourly_limit(now, budgeted_plans().map(|plan| plan.at), target.plans_per_hour)
-        .map_err(|until| HoldReason::PlansPerHour { until })?;
-    // PLAN-18: apply the policy's own hourly limit.
-    let policy_limit = action.controls.plans_per_hour.unwrap_or(u32::MAX);
-    let own_plan_times = budgeted_plans().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
-    check_hourly_limit(now, own_plan_times, policy_limit)
-        .map_err(|until| HoldReason::PolicyPlansPerHour { until })
+    Ok(())
 }
 
 /// Returns whether `policy` is a calendar's and a proposal's hold has just ended. From rules 4 on, such a

@@ -142,23 +142,7 @@ pub(crate) fn fallback_state(
     context: ChangeContext<'_>,
 ) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
     let fallback = action.controls.fallback.ok_or(HoldReason::WrongKind)?;
-    let goal = match (fallback.change, kind) {
-        (ActionKind::SetSlots(value), TargetKind::Number { .. }) => DesiredState::Number { value },
-        (ActionKind::SetSlots(slots), _) => DesiredState::Slots { slots },
-        (ActionKind::Choose(choice), _) => DesiredState::Chosen { choice },
-        (ActionKind::Pause, _) => DesiredState::Paused {},
-        (ActionKind::Resume, _) => DesiredState::Running {},
-        (
-            ActionKind::AddSlots(_)
-            | ActionKind::Retry
-            | ActionKind::Scale
-            | ActionKind::Notify
-            | ActionKind::ResumeManualPause,
-            _,
-        ) => {
-            return Err(HoldReason::WrongKind); // These changes cannot be a fallback.
-        }
-    };
+    let goal = fallback_goal(fallback.change, kind).ok_or(HoldReason::WrongKind)?;
     let reached_goal = |plan: &&RecentPlan| {
         plan.policy == context.policy
             && plan.reason == PlanReason::Fallback
@@ -174,6 +158,26 @@ pub(crate) fn fallback_state(
         return Err(HoldReason::FellBack { until });
     }
     desired_state(&PolicyAction { change: fallback.change, ..action.clone() }, kind, context)
+}
+
+/// Returns the state that a fallback with this change aims for, or `None` if the change cannot be a fallback.
+fn fallback_goal(change: ActionKind, kind: &TargetKind) -> Option<DesiredState> {
+    let goal = match (change, kind) {
+        (ActionKind::SetSlots(value), TargetKind::Number { .. }) => DesiredState::Number { value },
+        (ActionKind::SetSlots(slots), _) => DesiredState::Slots { slots },
+        (ActionKind::Choose(choice), _) => DesiredState::Chosen { choice },
+        (ActionKind::Pause, _) => DesiredState::Paused {},
+        (ActionKind::Resume, _) => DesiredState::Running {},
+        (
+            ActionKind::AddSlots(_)
+            | ActionKind::Retry
+            | ActionKind::Scale
+            | ActionKind::Notify
+            | ActionKind::ResumeManualPause,
+            _,
+        ) => return None,
+    };
+    Some(goal)
 }
 
 /// Returns the desired state that triggers a notification about the finding, unless one was already sent for
@@ -261,25 +265,14 @@ fn step_toward_requested(
     bounds: AmountLimits,
     context: ChangeContext<'_>,
 ) -> Result<(u32, Option<ChangeLimit>), HoldReason> {
-    let AmountLimits { min, max, max_step } = bounds;
     let controls = &action.controls;
-    if !(min..=max).contains(&amount) {
+    if !(bounds.min..=bounds.max).contains(&amount) {
         return Err(HoldReason::OutOfBounds); // PLAN-5: the plan's rollback state would be out of bounds.
     }
     let current = i64::from(amount);
     let requested = requested_amount(action.change, amount, context.finding.observed);
     let wanted = apply_capacity_floor(requested, amount, context.floor)?;
-    // PLAN-46, PLAN-47: calendars and people can narrow the target's bounds. The amount may not leave those
-    // narrower bounds, or move further from them if it is already outside.
-    let narrowed = &context.bounds;
-    let min = min.max(narrowed.min.min(amount));
-    let max = max.min(narrowed.max.max(amount));
-    let has_narrowed_min = narrowed.min > 0;
-    let is_blocked_by_min = wanted < current && has_narrowed_min && amount <= narrowed.min;
-    let is_blocked_by_max = wanted > current && amount >= narrowed.max;
-    if is_blocked_by_min || is_blocked_by_max {
-        return Err(HoldReason::Noop);
-    }
+    let AmountLimits { min, max, max_step } = narrow_limits(bounds, &context.bounds, amount, wanted)?;
 
     let (direction, limits) = match wanted.cmp(&current) {
         std::cmp::Ordering::Greater => (ChangeDirection::Up, &controls.up),
@@ -303,6 +296,9 @@ fn step_toward_requested(
     }
     check_direction(direction, limits, context)?;
 
+    if reached == requested {
+        return Ok((to, None));
+    }
     // Name the limit that reduced the change, for the report.
     let limit = if to == min || to == max {
         ChangeLimit::Bounds
@@ -316,7 +312,29 @@ fn step_toward_requested(
     } else {
         ChangeLimit::TargetStep
     };
-    Ok((to, (reached != requested).then_some(limit)))
+    Ok((to, Some(limit)))
+}
+
+/// Narrows a target's limits to the bounds that calendars and people have set (PLAN-46, PLAN-47). The current
+/// `amount` may not leave those bounds, or move further from them if it is already outside. Fails if they allow
+/// no step towards `wanted`.
+fn narrow_limits(
+    limits: AmountLimits,
+    bounds: &SizeBounds<'_>,
+    amount: u32,
+    wanted: i64,
+) -> Result<AmountLimits, HoldReason> {
+    let has_min = bounds.min > 0;
+    let is_blocked_by_min = wanted < i64::from(amount) && has_min && amount <= bounds.min;
+    let is_blocked_by_max = wanted > i64::from(amount) && amount >= bounds.max;
+    if is_blocked_by_min || is_blocked_by_max {
+        return Err(HoldReason::Noop);
+    }
+    Ok(AmountLimits {
+        min: limits.min.max(bounds.min.min(amount)),
+        max: limits.max.min(bounds.max.max(amount)),
+        ..limits
+    })
 }
 
 /// Raises the requested amount to the size that the load needs, but never above the current `amount` (PLAN-41).

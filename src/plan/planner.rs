@@ -78,18 +78,7 @@ pub fn plan_with_filter<'a>(
     findings: &[Finding],
     keep: &mut PlanFilter<'_>,
 ) -> PlanningResult {
-    let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
-        snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
-    });
-    // PLAN-10: an earlier finding matters only while its retry or notification is still due.
-    let is_relevant = |finding: &&Finding| {
-        let policy = || policies.get(finding.policy.as_deref()?);
-        finding.window == snapshot.window
-            || policy().is_some_and(|policy| {
-                needs_retry(finding, policy, snapshot) || needs_notification(finding, policy, snapshot)
-            })
-    };
-    let findings: Vec<Finding> = findings.iter().filter(is_relevant).cloned().collect();
+    let findings = relevant_findings(snapshot, findings);
     // The planner borrows the local `findings` and the complete snapshot for one lifetime. This wrapper
     // shortens that of the snapshot to match.
     let complete = || -> &Snapshot<'_> { complete() };
@@ -126,6 +115,24 @@ pub fn plan_with_filter<'a>(
         planned.bundle = Some(bundle);
     }
     planned
+}
+
+/// Returns this window's findings, and the earlier ones whose retry or notification is still due (PLAN-10).
+fn relevant_findings(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<Finding> {
+    let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
+        snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
+    });
+    let is_still_due = |finding: &Finding| {
+        let Some(policy) = finding.policy.as_deref().and_then(|name| policies.get(name)) else {
+            return false;
+        };
+        needs_retry(finding, policy, snapshot) || needs_notification(finding, policy, snapshot)
+    };
+    findings
+        .iter()
+        .filter(|finding| finding.window == snapshot.window || is_still_due(finding))
+        .cloned()
+        .collect()
 }
 
 #[cfg(test)]

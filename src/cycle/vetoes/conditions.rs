@@ -154,21 +154,26 @@ impl<'a> VetoCheck<'a> {
             return None;
         }
         let view = self.state.target_view(index)?;
-        // The time of the last manual change, if any. In `max` below, any time is later than `None`.
+
         let by_hand = view.restraints.changed_by_hand;
-        // A person who resumed the target despite this symptom must not be overruled for the same symptom.
         if change.to == PAUSED
-            && let Some(at) = by_hand.max(proposed_resume(self.state, change.target))
+            && let Some(at) = later_of(by_hand, proposed_resume(self.state, change.target))
             && self.finding_of(policy)?.since <= at
         {
+            // A person resumed the target despite this symptom, and must not be overruled for the same symptom.
             return Some(Veto::ResumedByPerson { at });
         }
         // A plan that needs approval is applied long after it was logged, so use the agent's observation if
         // later.
         let by_plan =
             last_applied_plan(self.state.target(index)?).map(|logged| logged.max(view.observed_at()));
-        // Take the later of the two changes. Without either, no sample can be stale.
-        let changed_at = by_hand.max(by_plan)?;
+        // If the target was never changed, no sample can be stale.
+        let changed_at = later_of(by_hand, by_plan)?;
+        self.stale_sample(policy, changed_at)
+    }
+
+    /// Returns the veto for a policy whose newest sample may be from before its target was changed.
+    fn stale_sample(&self, policy: &Policy, changed_at: UnixMillis) -> Option<Veto> {
         let sampled_until = self.state.last_sampled(self.genesis.policy_index(&policy.name)?)?;
         // The sample may be from any time in its window.
         let sampled_from = sampled_until.minus(self.genesis.parameters.window);
@@ -186,13 +191,7 @@ impl<'a> VetoCheck<'a> {
             return None;
         }
         let index = self.genesis.policy_index(&policy.name)?;
-        let position = JobSeries::Completions.position_in(&policy.job_series())?;
-        let readings = self.genesis.readings_for_policy(index, &self.snapshot.readings);
-        // A goal whose counter has never had a sample works by its gauges, like one that names no counter.
-        let IndicatorReading::NoSamples { since: Some(counter_stopped_at), .. } = *readings.get(position)?
-        else {
-            return None;
-        };
+        let counter_stopped_at = self.completions_stopped_at(policy, index)?;
         let learned = self.cycle.learned_scaling(index)?;
         // Many engines export a counter only while it rises, so the silence of an idle pool says nothing.
         let was_busy =
@@ -202,28 +201,45 @@ impl<'a> VetoCheck<'a> {
         assumes_stall.then_some(Veto::MissingCompletions)
     }
 
+    /// Returns when the `completions` counter of the goal at this index had its last sample, if it has stopped. A
+    /// goal whose counter has never had one works by its gauges, like one that names no counter.
+    fn completions_stopped_at(&self, goal: &Policy, index: usize) -> Option<UnixMillis> {
+        let position = JobSeries::Completions.position_in(&goal.job_series())?;
+        let readings = self.genesis.readings_for_policy(index, &self.snapshot.readings);
+        let IndicatorReading::NoSamples { since, .. } = *readings.get(position)? else { return None };
+        since
+    }
+
     /// Returns the veto for a policy's resume of a pause that only a person should end.
     fn doubtful_resume(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
         if change.to != RUNNING {
             return None;
         }
-        // A calendar must not end another policy's pause for which a person was paged, either by that policy
-        // or, if it is a remedy, by the watcher whose gauges it reads.
-        if policy.calendar_condition().is_some()
-            && let Some(pauser) = self.pausing_policy(change.target, index)
-            && pauser.calendar_condition().is_none()
-            && (self.genesis.governance.asks_for_page(&pauser.name) || is_remedy(pauser))
-        {
-            return Some(Veto::PagedPause { paused_by: pauser.name.clone() });
+        self.paged_pause(change, policy, index).or_else(|| self.pause_from_before_restore(change, policy))
+    }
+
+    /// Returns the veto for a calendar that would end another policy's pause for which a person was paged, either
+    /// by that policy or, if it is a remedy, by the watcher whose gauges it reads.
+    fn paged_pause(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
+        let is_calendar = |policy: &Policy| policy.calendar_condition().is_some();
+        if !is_calendar(policy) {
+            return None;
         }
+        let pauser = self.pausing_policy(change.target, index)?;
+        let has_paged = self.genesis.governance.asks_for_page(&pauser.name) || is_remedy(pauser);
+        (has_paged && !is_calendar(pauser)).then(|| Veto::PagedPause { paused_by: pauser.name.clone() })
+    }
+
+    /// Returns the veto for ending a pause from before a recovery. A person may have renewed the pause in the
+    /// history that the recovery lost, so it is treated as a manual one.
+    fn pause_from_before_restore(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
         let may_undo_manual_pause = policy.action.as_ref()?.change == ActionKind::ResumeManualPause
             && change.purpose != Purpose::Fallback;
-        // Only a recovery lets the cycle number leap this far (FOLD-N8). A person may have renewed the pause
-        // in the history that the recovery lost.
         let paused_in = self.state.newest_plan(change.target)?.document().seq;
         let cycles_since_pause = self.snapshot.cycle.number().saturating_sub(paused_in.number());
-        (!may_undo_manual_pause && cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET)
-            .then_some(Veto::PauseFromBeforeRestore)
+        // Only a recovery lets the cycle number leap this far (FOLD-N8).
+        let precedes_recovery = cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET;
+        (precedes_recovery && !may_undo_manual_pause).then_some(Veto::PauseFromBeforeRestore)
     }
 
     fn pausing_policy(&self, target: &TargetId, index: usize) -> Option<&Policy> {
@@ -236,6 +252,11 @@ impl<'a> VetoCheck<'a> {
     }
 }
 
+/// Returns the later of two times, or the only one that is known.
+fn later_of(one: Option<UnixMillis>, other: Option<UnixMillis>) -> Option<UnixMillis> {
+    one.max(other)
+}
+
 /// Returns the veto that would now delay the rollback of a proposal's temporary change (its hold). It applies
 /// if the rollback would resume a target that a calendar's policy currently wants paused.
 #[must_use]
@@ -245,22 +266,22 @@ pub fn veto_of_rollback(state: &ReplicatedState, proposal: &Proposal) -> Option<
     }
     let genesis = state.genesis();
     let now = state.now()?;
-    let is_due = |policy: &Policy| {
-        policy.calendar_condition().is_some_and(|schedule| {
-            let calendar = genesis.governance.calendars.get(&schedule.calendar);
-            calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
-        })
-    };
-    let pauses_now = |policy: &Policy| {
-        let is_pause = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
-        if !is_pause || !is_due(policy) {
-            return false;
-        }
-        let is_in_shadow_mode = acting_target(policy, genesis).is_none();
-        !is_in_shadow_mode && calendar_hold(genesis, policy, now).is_none()
-    };
-    let pauser = policies_for(genesis, &proposal.change.target).find(|policy| pauses_now(policy))?;
+    let pauser = policies_for(genesis, &proposal.change.target)
+        .find(|policy| wants_scheduled_pause(policy, genesis, now))?;
     Some(Veto::ScheduledPause { policy: pauser.name.clone() })
+}
+
+/// Returns whether the policy's condition is a calendar by which it would pause its target at `now`.
+fn wants_scheduled_pause(policy: &Policy, genesis: &Genesis, now: UnixMillis) -> bool {
+    let is_pause = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
+    if !is_pause {
+        return false;
+    }
+    let Some(schedule) = policy.calendar_condition() else { return false };
+    let calendar = genesis.governance.calendars.get(&schedule.calendar);
+    let is_due = calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during);
+    let is_in_shadow_mode = acting_target(policy, genesis).is_none();
+    is_due && !is_in_shadow_mode && calendar_hold(genesis, policy, now).is_none()
 }
 
 fn policies_for<'a>(genesis: &'a Genesis, target: &TargetId) -> impl Iterator<Item = &'a Policy> {

@@ -4,17 +4,19 @@
 //! These functions have no side effects and keep no state. Invariant: [`AgentStep::Apply`] is returned only
 //! after every rule has passed.
 
-use std::fmt;
+mod stale;
+
+use std::{cmp::Ordering, fmt};
 
 use super::{
     limits::is_within_limits,
-    state::{AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress},
+    state::{AcceptedPlan, AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress},
 };
 use quorate_documents::{
     certified::{CertificateError, Certified},
     head::{Head, HeadEntry, Mode},
-    plan::{DesiredState, OnStale, Plan},
-    receipt::{ReceiptOutcome, Refusal},
+    plan::{DesiredState, Plan},
+    receipt::Refusal,
     root::Roots,
 };
 use quorate_types::{
@@ -410,7 +412,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return AgentStep::Wait(IdleReason::Unsettled);
     }
     if now.freshness.is_stale(trust.stale_after, now.monotonic) {
-        return step_when_stale(trust, state, now);
+        return stale::step_when_stale(trust, state, now);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
     // A problem with the clock or the root takes precedence over the plan, with one exception.
@@ -428,62 +430,6 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         (Some(fault), _) => AgentStep::Wait(fault),
         (None, Ok(entry)) => decide_step_for_plan(trust, state, now, head, entry),
         (None, Err(step)) => step,
-    }
-}
-
-/// Returns the agent's next step while no new heads arrive. The applied plan's `on_stale` mode decides
-/// whether the agent keeps or rolls back the change (AGENT-3).
-fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
-    let Some(accepted) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
-    let document = accepted.plan.document();
-    let must_roll_back = match document.on_stale {
-        OnStale::Hold => false,
-        OnStale::Rollback => accepted.is_applied(),
-    };
-    if !must_roll_back {
-        return AgentStep::Wait(IdleReason::Stale);
-    }
-    // The stored head was verified when it was admitted, and it survives a restart.
-    let head = state.head().and_then(HeadHighWaterMark::head);
-    // AGENT-12: a target that was added again without a plan has nothing to roll back.
-    let entry = head.as_ref().and_then(|head| find_head_entry(head, &trust.target));
-    // A stop stays in force while heads are stale, because the operator who stopped the target wants no
-    // changes to it.
-    match entry.filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode) {
-        Some(Mode::Act | Mode::Waiting) => {}
-        Some(Mode::Hold | Mode::Revoked) | None => return AgentStep::Wait(IdleReason::StaleOnHold),
-    }
-
-    // A stored head that was already stale at startup does not justify a rollback, because the target may
-    // have been stopped while the agent was down. Without a head since startup, the wait equals the uptime.
-    let waited = now.freshness.time_since_last_head(now.monotonic);
-    let max_head_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
-    let was_stale_at_startup =
-        now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > max_head_age);
-    if was_stale_at_startup {
-        return AgentStep::Wait(IdleReason::Stale);
-    }
-
-    // AGENT-3: from rules 3 on, the agent undoes nothing that a person may have done, such as a pause that it
-    // found in place. Only heads of those rules have a `roster` field.
-    let respects_manual_changes = head.is_some_and(|head| head.roster.is_some());
-    let was_found_paused = accepted.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
-        && document.desired == (DesiredState::Paused {});
-    if respects_manual_changes && was_found_paused {
-        return AgentStep::Wait(IdleReason::Stale);
-    }
-    let plan = Box::new(accepted.plan.clone());
-    match now.observed {
-        None => AgentStep::Read(plan),
-        // Before rules 3 this counts as the agent's own rollback. Later rules assume that a person did it.
-        Some(state) if state == document.rollback && !respects_manual_changes => {
-            AgentStep::AlreadyBack { plan, state }
-        }
-        Some(before) if before == document.desired => {
-            AgentStep::Apply { plan, before, aim: ApplyGoal::Rollback }
-        }
-        // The target was changed in the meantime, by a person or by a connected agent that has a newer plan.
-        Some(_) => AgentStep::Refuse { plan, why: Refusal::Precondition },
     }
 }
 
@@ -526,31 +472,10 @@ fn check_sequence_and_mode<'a>(
     let Some(entry) = find_head_entry(head.document(), &trust.target) else {
         return wait(IdleReason::Removed);
     };
-    if let Some(accepted) = state.plan() {
-        let accepted_seq = accepted.plan.document().seq;
-        // A recovery of the cluster can discard plans, so the head may then name an older one. Otherwise
-        // that is rejected below.
-        if entry.seq < accepted_seq && may_have_lost_plans(&trust.roots, accepted.plan.document().epoch) {
-            return wait(IdleReason::PlanLost);
-        }
-        if entry.seq == CycleNumber::ZERO && head.document().roster.is_some() {
-            return wait(IdleReason::NoPlan); // AGENT-12: the target was removed and added again.
-        }
-        if entry.seq < accepted_seq {
-            return Err(AgentStep::Discard(DocumentRefusal::SequenceGoneBack {
-                got: entry.seq,
-                newest: accepted_seq,
-            }));
-        }
-        // The quorum has signed two different plans with one sequence number.
-        if entry.seq == accepted_seq && entry.plan != accepted.plan.digest() {
-            let kept = accepted.plan.envelope().clone();
-            let other = head.envelope().clone();
-            return Err(AgentStep::Stop(Box::new(Equivocation { kept, other })));
-        }
-        if entry.seq == accepted_seq && matches!(accepted.progress, PlanProgress::Done { .. }) {
-            return wait(IdleReason::UpToDate);
-        }
+    if let Some(accepted) = state.plan()
+        && let Some(step) = step_unless_plan_is_due(trust, accepted, head, entry)
+    {
+        return Err(step);
     }
     // Sequence number zero means that the target has no plan.
     if entry.seq == CycleNumber::ZERO {
@@ -562,6 +487,44 @@ fn check_sequence_and_mode<'a>(
         Mode::Hold => wait(IdleReason::Hold),
         Mode::Revoked => wait(IdleReason::Revoked),
     }
+}
+
+/// Compares the plan that the head's `entry` names with the one that the agent has `accepted` (AGENT-5). Returns
+/// `None` if the named plan may be due, because it is newer, or is the same and unfinished.
+fn step_unless_plan_is_due(
+    trust: &TrustConfig,
+    accepted: &AcceptedPlan,
+    head: &Certified<Head>,
+    entry: &HeadEntry,
+) -> Option<AgentStep> {
+    let plan = accepted.plan.document();
+    // AGENT-12: from rules 3 on, a target that was removed and added again starts over at zero.
+    let was_added_again = entry.seq == CycleNumber::ZERO && is_from_rules_3_or_later(head.document());
+    match entry.seq.cmp(&plan.seq) {
+        Ordering::Greater => None,
+        // An older plan has two valid explanations. A recovery is reported first, because it also explains a zero.
+        Ordering::Less if may_have_lost_plans(&trust.roots, plan.epoch) => {
+            Some(AgentStep::Wait(IdleReason::PlanLost))
+        }
+        Ordering::Less | Ordering::Equal if was_added_again => Some(AgentStep::Wait(IdleReason::NoPlan)),
+        Ordering::Less => {
+            Some(AgentStep::Discard(DocumentRefusal::SequenceGoneBack { got: entry.seq, newest: plan.seq }))
+        }
+        Ordering::Equal if entry.plan != accepted.plan.digest() => {
+            // The quorum has signed two different plans with one sequence number.
+            let kept = accepted.plan.envelope().clone();
+            Some(AgentStep::Stop(Box::new(Equivocation { kept, other: head.envelope().clone() })))
+        }
+        Ordering::Equal => {
+            let is_finished = matches!(accepted.progress, PlanProgress::Done { .. });
+            is_finished.then_some(AgentStep::Wait(IdleReason::UpToDate))
+        }
+    }
+}
+
+/// Returns whether the head was made under rules 3 or later. Only those heads have a roster.
+fn is_from_rules_3_or_later(head: &Head) -> bool {
+    head.roster.is_some()
 }
 
 /// AGENT-10: returns whether plans of this epoch may have been lost, because the cluster has since recovered
@@ -580,25 +543,12 @@ fn decide_step_for_plan(
     head: &Certified<Head>,
     entry: &HeadEntry,
 ) -> AgentStep {
-    // A plan that the agent has already accepted need not be fetched or verified again.
     let accepted = state.plan().filter(|accepted| accepted.plan.digest() == entry.plan);
-    let plan = match (accepted, now.plan) {
-        (Some(accepted), _) => accepted.plan.clone(),
-        (None, None) => return AgentStep::Fetch { seq: entry.seq, digest: entry.plan },
-        (None, Some(envelope)) => {
-            match Certified::<Plan>::verify_with_any_committee(envelope, trust.roots.committees()) {
-                Ok(plan) => plan,
-                Err(error) => return AgentStep::Discard(error.into()),
-            }
-        }
+    let plan = match obtain_named_plan(trust, accepted, now.plan, entry) {
+        Ok(plan) => plan,
+        Err(step) => return step,
     };
-    if plan.digest() != entry.plan {
-        return AgentStep::Discard(DocumentRefusal::OtherPlan { got: plan.digest(), expected: entry.plan });
-    }
     let document = plan.document();
-    if let Err(what) = check_plan_fields(document, entry) {
-        return AgentStep::Discard(DocumentRefusal::Fields(what));
-    }
 
     let was_rolled_back = accepted.is_some_and(|accepted| accepted.progress == PlanProgress::RolledBack {});
     let refuse = |why| AgentStep::Refuse { plan: Box::new(plan.clone()), why };
@@ -626,6 +576,33 @@ fn decide_step_for_plan(
         }
         Some(_) => refuse(Refusal::Precondition),
     }
+}
+
+/// Returns the verified plan that the head's `entry` names: the `accepted` one, which needs no new verification,
+/// or else the `fetched` one (AGENT-7). The error is the step that fetches or discards a plan.
+fn obtain_named_plan(
+    trust: &TrustConfig,
+    accepted: Option<&AcceptedPlan>,
+    fetched: Option<&[u8]>,
+    entry: &HeadEntry,
+) -> Result<Certified<Plan>, AgentStep> {
+    let plan = match (accepted, fetched) {
+        (Some(accepted), _) => accepted.plan.clone(),
+        (None, None) => return Err(AgentStep::Fetch { seq: entry.seq, digest: entry.plan }),
+        (None, Some(envelope)) => {
+            Certified::<Plan>::verify_with_any_committee(envelope, trust.roots.committees())
+                .map_err(|error| AgentStep::Discard(error.into()))?
+        }
+    };
+    if plan.digest() != entry.plan {
+        return Err(AgentStep::Discard(DocumentRefusal::OtherPlan {
+            got: plan.digest(),
+            expected: entry.plan,
+        }));
+    }
+    check_plan_fields(plan.document(), entry)
+        .map_err(|what| AgentStep::Discard(DocumentRefusal::Fields(what)))?;
+    Ok(plan)
 }
 
 fn check_plan_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str> {

@@ -29,22 +29,35 @@ pub(super) fn is_within_blast_radius(
         added_by_plan: u64::from(state.changing_until.is_none()),
     };
     let cluster_limit_thousandths = snapshot.genesis.parameters.changing_milli;
-    if !group.allows(group.counts, Some(cluster_limit_thousandths)) {
-        return false;
-    }
-    // Besides the cluster's limit, a policy's plan must meet that policy's own limits.
-    if let Some(policy) = policy {
-        let waiting = count_waiting_siblings(plan, policy, snapshot);
-        if exceeds_pause_cap(plan, policy, pattern, snapshot)
-            || !group.is_within_limit_of(policy, waiting, context)
-        {
-            return false;
-        }
-    }
-    // From rules 4 on, the limit of every other policy for this target applies too. A plan that awaits
-    // approval counts only towards its own template, so none counts here.
-    let waiting_plans = 0;
     let is_proposal = policy.is_none();
+    group.allows(group.counts, Some(cluster_limit_thousandths))
+        && policy.is_none_or(|policy| is_within_own_limits(plan, policy, &group, context))
+        && is_within_limits_of_target(plan, is_proposal, &group, context)
+}
+
+/// Returns whether a policy's plan is within that policy's own pause cap and limit on changing targets.
+fn is_within_own_limits(
+    plan: &Plan,
+    policy: &Policy,
+    group: &TargetGroup,
+    context: &CheckContext<'_>,
+) -> bool {
+    let snapshot = context.snapshot;
+    let waiting = count_waiting_siblings(plan, policy, snapshot);
+    !exceeds_pause_cap(plan, policy, pattern_of(snapshot, &plan.target), snapshot)
+        && group.is_within_limit_of(policy, waiting, context)
+}
+
+/// Returns whether the plan is within the limit on changing targets of every policy for its target. Before
+/// rules 4, `context` lists no such policies.
+fn is_within_limits_of_target(
+    plan: &Plan,
+    is_proposal: bool,
+    group: &TargetGroup,
+    context: &CheckContext<'_>,
+) -> bool {
+    // A plan that awaits approval counts only towards its own template, so none counts here.
+    let waiting_plans = 0;
     let Some(limiting_policies) = context.limiting.get(&plan.target) else { return true };
     limiting_policies.iter().all(|other| {
         // The limit of a policy in shadow mode applies only to proposals.

@@ -1,14 +1,17 @@
 //! Checks what a plan must wait for: approvals, manual changes, backoff and halted templates (I30 and I32).
 
+use std::collections::BTreeMap;
+
 use super::calendars::is_cut_short_by_calendar;
 use quorate_documents::{
     plan::{Plan, PlanReason},
     policy::{ActionKind, Policy, Risk, Target},
 };
 use quorate_knowledge::windows::{
-    restraints::PlanningBlockers,
+    restraints::{PlanningBlockers, TargetBlockers, TemplateHalt},
     snapshot::{Snapshot, TargetState},
 };
+use quorate_types::UnixMillis;
 
 /// Returns whether the policy requires enough approvals for its risk, and the plan leaves time for them (I30).
 pub(super) fn meets_approval_requirements(
@@ -53,13 +56,7 @@ pub(super) fn has_no_planning_blockers(
 ) -> bool {
     let PlanningBlockers { targets, halts, answered, proposals: _, floors: _, pauses: _, minimums: _ } =
         &snapshot.restraints;
-    // An instance is named `template@target`. A template whose plans failed on several targets is halted,
-    // separately for the members of each pattern.
-    let template = policy.and_then(|policy| policy.name.split_once('@')).map(|(template, _)| template);
-    let is_halted = template.is_some_and(|template| match target.pattern() {
-        Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
-        None => halts.contains_key(template),
-    });
+    let is_halted = policy.is_some_and(|policy| is_template_halted(policy, target, halts));
     // A policy does not respond to the same events twice. A fallback responds to missing data instead.
     let is_fallback = plan.reason == PlanReason::Fallback;
     let is_answered = !is_fallback && policy.is_some_and(|policy| answered.contains(&policy.name));
@@ -67,8 +64,8 @@ pub(super) fn has_no_planning_blockers(
         return false;
     }
     let Some(blockers) = targets.get(&plan.target) else { return true };
-    // Only a policy that opts in may undo a person's pause, and never while it lacks data.
     let may_undo_manual_pause = match policy {
+        // Only a policy that opts in may undo a person's pause, and never while it lacks data.
         Some(policy) => {
             !is_fallback
                 && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::ResumeManualPause)
@@ -76,12 +73,27 @@ pub(super) fn has_no_planning_blockers(
         // An operator's proposal may undo it, but a proposer's may not.
         None => !is_from_proposer,
     };
+    let must_stay_paused = blockers.is_paused_by_hand && !may_undo_manual_pause;
+    !must_stay_paused && !blocks_every_plan(blockers, target, snapshot.now)
+}
+
+/// Returns whether the policy is an instance of a template that is halted, because its plans failed on several
+/// targets. The members of each pattern are halted separately.
+fn is_template_halted(policy: &Policy, target: &Target, halts: &BTreeMap<String, TemplateHalt>) -> bool {
+    // An instance is named `template@target`.
+    let Some((template, _)) = policy.name.split_once('@') else { return false };
+    match target.pattern() {
+        Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
+        None => halts.contains_key(template),
+    }
+}
+
+/// Returns whether the target is contested, in backoff, or in the cooldown after a manual change.
+fn blocks_every_plan(blockers: &TargetBlockers, target: &Target, now: UnixMillis) -> bool {
     // A target is contested once something outside quorate has undone three plans.
     let is_contested = blockers.resets >= 3;
-    let is_in_backoff = blockers.backoff_until.is_some_and(|until| snapshot.now < until);
-    let is_in_manual_cooldown = blockers
-        .changed_by_hand
-        .is_some_and(|at| snapshot.now < at || snapshot.now.since(at) < target.cooldown);
-    let must_stay_paused = blockers.is_paused_by_hand && !may_undo_manual_pause;
-    !is_contested && !is_in_backoff && !is_in_manual_cooldown && !must_stay_paused
+    let is_in_backoff = blockers.backoff_until.is_some_and(|until| now < until);
+    let is_in_manual_cooldown =
+        blockers.changed_by_hand.is_some_and(|at| now < at || now.since(at) < target.cooldown);
+    is_contested || is_in_backoff || is_in_manual_cooldown
 }

@@ -16,25 +16,36 @@ use quorate_knowledge::{
 
 /// Returns whether the plan makes exactly the proposal's change, or restores the state from before it (I33).
 pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &CheckContext<'_>) -> bool {
+    proposal.change.target == plan.target
+        && (is_due_restore(plan, proposal, context.snapshot) || is_approved_change(plan, proposal, context))
+}
+
+/// Returns whether the plan reverses the proposal's temporary change (its hold), and that is due.
+fn is_due_restore(plan: &Plan, proposal: &Proposal, snapshot: &Snapshot<'_>) -> bool {
+    let change = &proposal.change;
+    let is_due =
+        matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now);
+    let reverses_change = plan.preconditions.state == change.to && plan.desired == change.from;
+    plan.reason == PlanReason::Rollback && is_due && reverses_change
+}
+
+/// Returns whether the plan makes the change of an approved proposal that is still valid.
+fn is_approved_change(plan: &Plan, proposal: &Proposal, context: &CheckContext<'_>) -> bool {
     let change = &proposal.change;
     let snapshot = context.snapshot;
-    let states = (plan.preconditions.state, plan.desired);
     let has_finding = |policy: &String| {
         context
             .findings_for_policy(policy)
             .any(|finding| finding.window == snapshot.window && is_proven_symptom(finding.symptom))
     };
-    // A hold makes the change temporary. Once the hold has ended, the change is reversed.
-    let is_restoring = plan.reason == PlanReason::Rollback
-        && matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now)
-        && states == (change.to, change.from);
-    let is_proposed = plan.reason == PlanReason::Proposal
-        && proposal.state == ProposalState::Approved
-        && snapshot.now <= proposal.deadline_ms
-        && states == (change.from, change.to)
-        && change.hold.is_none_or(|hold| hold <= snapshot.genesis.governance.proposals.max_hold)
-        && change.finding.as_ref().is_none_or(has_finding);
-    change.target == plan.target && (is_restoring || is_proposed)
+    let makes_change = plan.reason == PlanReason::Proposal
+        && plan.preconditions.state == change.from
+        && plan.desired == change.to;
+    let is_approved_in_time =
+        proposal.state == ProposalState::Approved && snapshot.now <= proposal.deadline_ms;
+    let is_hold_allowed =
+        change.hold.is_none_or(|hold| hold <= snapshot.genesis.governance.proposals.max_hold);
+    makes_change && is_approved_in_time && is_hold_allowed && change.finding.as_ref().is_none_or(has_finding)
 }
 
 /// Returns whether the proposal has the approvals that the configuration asks for (I34).

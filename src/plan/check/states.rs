@@ -202,7 +202,21 @@ pub(super) fn may_fall_back(
     let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
         return false;
     };
-    let is_fallback_state = |reached: DesiredState| match (fallback.change, reached) {
+    let is_nearer = moves_towards_fallback(fallback.change, plan);
+    // A change to the target within an hour of a fallback is assumed to be deliberate.
+    let fell_back_recently = state.recent_plans.iter().any(|logged| {
+        logged.policy == policy.name
+            && logged.reason == PlanReason::Fallback
+            && logged.applied
+            && is_fallback_state(fallback.change, logged.to)
+            && snapshot.now.since(logged.at) < Millis::from_secs(3600)
+    });
+    is_nearer && !fell_back_recently
+}
+
+/// Returns whether `reached` is the state that a fallback with this change aims for.
+fn is_fallback_state(change: ActionKind, reached: DesiredState) -> bool {
+    match (change, reached) {
         (
             ActionKind::SetSlots(goal),
             DesiredState::Slots { slots: amount } | DesiredState::Number { value: amount },
@@ -210,9 +224,13 @@ pub(super) fn may_fall_back(
         (ActionKind::Choose(wanted), DesiredState::Chosen { choice }) => choice == wanted,
         (ActionKind::Pause, DesiredState::Paused {}) | (ActionKind::Resume, DesiredState::Running {}) => true,
         (_, _) => false,
-    };
-    // A step limit may stop an amount short of the fallback value. Other states must be reached at once.
-    let is_nearer = match (fallback.change, plan.preconditions.state, plan.desired) {
+    }
+}
+
+/// Returns whether the plan moves its target towards the state that a fallback with this change aims for, and not
+/// beyond it. A step limit may stop an amount short of that state. Other states must be reached at once.
+fn moves_towards_fallback(change: ActionKind, plan: &Plan) -> bool {
+    match (change, plan.preconditions.state, plan.desired) {
         (
             ActionKind::SetSlots(goal),
             DesiredState::Slots { slots: from },
@@ -223,17 +241,8 @@ pub(super) fn may_fall_back(
             DesiredState::Number { value: from },
             DesiredState::Number { value: to },
         ) => (from < to && to <= goal) || (goal <= to && to < from),
-        (_, _, _) => is_fallback_state(plan.desired),
-    };
-    // A change to the target within an hour of a fallback is assumed to be deliberate.
-    let fell_back_recently = state.recent_plans.iter().any(|logged| {
-        logged.policy == policy.name
-            && logged.reason == PlanReason::Fallback
-            && logged.applied
-            && is_fallback_state(logged.to)
-            && snapshot.now.since(logged.at) < Millis::from_secs(3600)
-    });
-    is_nearer && !fell_back_recently
+        (_, _, _) => is_fallback_state(change, plan.desired),
+    }
 }
 
 /// Returns whether a notification plan is for the policy `named`, and for a symptom that has already started

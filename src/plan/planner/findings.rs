@@ -7,6 +7,7 @@ use crate::{
 };
 use quorate_documents::{
     finding::{Certainty, Finding, Symptom},
+    genesis::Genesis,
     plan::{DesiredState, PlanReason},
     policy::{
         ActionKind, Condition, Policy, PolicyAction, PolicyMode, TargetKind,
@@ -166,19 +167,24 @@ pub(super) fn needs_notification(finding: &Finding, policy: &Policy, snapshot: &
     let Some(action) = policy.action.as_ref().filter(|action| action.change == ActionKind::Notify) else {
         return false;
     };
-    // Each of these can suppress a notification on purpose, so it must not be sent later.
-    let is_conditional = !action.witnesses.is_empty()
-        || action.controls.approvals.needed > 0
-        || action.controls.mode == PolicyMode::Shadow
-        || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow)
-        || genesis.governance.schedule_for(&policy.name).is_some()
-        || policy.calendar_condition().is_some();
+    if !genesis.rules.remembers_notifications() || may_suppress_notification(policy, action, genesis) {
+        return false;
+    }
     // A record holds the start of the symptom about which the policy last notified people.
     let last_notified_since =
         snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
-    genesis.rules.remembers_notifications()
-        && !is_conditional
-        && finding.symptom.certainty() == Certainty::Proven
-        && last_notified_since != Some(finding.since)
-        && snapshot.now.since(finding.window.end_time(genesis.parameters.window)) < HOUR
+    let is_unsent = last_notified_since != Some(finding.since);
+    let is_recent = snapshot.now.since(finding.window.end_time(genesis.parameters.window)) < HOUR;
+    finding.symptom.certainty() == Certainty::Proven && is_unsent && is_recent
+}
+
+/// Returns whether a witness, an approval, shadow mode or a calendar can suppress the policy's notifications on
+/// purpose. A suppressed one must not be sent later.
+fn may_suppress_notification(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> bool {
+    let needs_confirmation = !action.witnesses.is_empty() || action.controls.approvals.needed > 0;
+    let is_in_shadow_mode = action.controls.mode == PolicyMode::Shadow
+        || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow);
+    let follows_calendar =
+        genesis.governance.schedule_for(&policy.name).is_some() || policy.calendar_condition().is_some();
+    needs_confirmation || is_in_shadow_mode || follows_calendar
 }

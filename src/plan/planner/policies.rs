@@ -98,34 +98,32 @@ impl CyclePlanner<'_> {
         let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
         self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
         self.check_pause_cap(&plan, policy)?;
-        // PLAN-8: the checker must accept the plan.
-        let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow_reason(policy, action);
-        if shadow.is_some() {
-            // PLAN-12: advice may violate the shadow invariant, but no other.
-            violations.retain(|violation| *violation != PlanViolation::Shadow);
-        }
-        if !violations.is_empty() {
-            return Err(HoldReason::Rejected { violations }.into());
-        }
+        self.check_invariants(&plan, shadow.is_some())?;
         self.check_target_has_no_plan(policy, &plan)?;
         let target = plan.target.clone();
         let from = plan.preconditions.state;
         let to = plan.desired;
-        match shadow {
-            None => Ok((PolicyOutput::Plan(plan), PolicyDecision::Fired { target, from, to, limited_by })),
-            // PLAN-12: issue advice only if it differs from the pending advice.
-            Some(why) => {
-                let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
-                let pending = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
-                if pending.is_some_and(|pending| pending.from == from && is_same_change(pending.to, to)) {
-                    // The report still shows the advice, but there is no new document to sign.
-                    Err(decision.into())
-                } else {
-                    Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
-                }
-            }
+        let Some(why) = shadow else {
+            return Ok((PolicyOutput::Plan(plan), PolicyDecision::Fired { target, from, to, limited_by }));
+        };
+        let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
+        let pending = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
+        if pending.is_some_and(|pending| pending.from == from && is_same_change(pending.to, to)) {
+            // PLAN-12: the same advice is pending. The report still shows it, but there is nothing new to sign.
+            return Err(decision.into());
         }
+        Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
+    }
+
+    /// Checks that the independent checker accepts the plan (PLAN-8).
+    fn check_invariants(&self, plan: &Plan, is_advice: bool) -> Result<(), HoldReason> {
+        let mut violations = self.check(plan).err().unwrap_or_default();
+        if is_advice {
+            // PLAN-12: advice may violate the shadow invariant, but no other.
+            violations.retain(|violation| *violation != PlanViolation::Shadow);
+        }
+        if violations.is_empty() { Ok(()) } else { Err(HoldReason::Rejected { violations }) }
     }
 
     /// Returns the reason why the policy is in shadow mode, or `None` if it may act (PLAN-12 and PLAN-28).
