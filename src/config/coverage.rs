@@ -12,7 +12,7 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
-    policy::{ActionKind, PolicyMode, Selector, matches_glob},
+    policy::{ActionKind, Policy, PolicyMode, Selector, matches_glob},
 };
 use quorate_types::{SourceId, TargetId};
 
@@ -52,27 +52,12 @@ impl CoverageReport {
             let covered_before =
                 before.map_or_else(|| covered.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = covered.difference(&covered_before).copied().cloned().collect();
-            // Warn if an existing template at least doubles, by too many targets to review one by one.
-            let has_doubled = !covered_before.is_empty() && gained.len() >= covered_before.len();
-            if has_doubled && gained.len() >= GROWTH_WARNING_MIN_TARGETS {
-                let count = covered.len();
-                let count_before = covered_before.len();
-                let new = format_truncated_names(&gained);
-                coverage.warnings.push(format!(
-                    "policy {name} would cover {count} targets instead of {count_before}; new targets: {new}"
-                ));
-            }
+            coverage.warnings.extend(growth_warning(name, covered.len(), covered_before.len(), &gained));
             coverage.warnings.extend(template_warnings(template, genesis));
-            let instances = &genesis.policies[template.places.clone()];
-            let actions = instances.iter().filter_map(|policy| policy.action.as_ref());
-            let in_shadow = actions.filter(|action| {
-                action.controls.mode == PolicyMode::Shadow
-                    || genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Shadow)
-            });
             coverage.templates.push(TemplateCoverage {
                 policy: name.clone(),
                 instances: covered.len(),
-                in_shadow: in_shadow.count(),
+                in_shadow: count_in_shadow_mode(template, genesis),
                 gained,
                 lost: covered_before.difference(&covered).copied().cloned().collect(),
             });
@@ -80,22 +65,7 @@ impl CoverageReport {
 
         coverage.warnings.extend(overlap_warnings(genesis));
         coverage.warnings.extend(uncarried_sources_warning(genesis));
-        for pattern in genesis.patterns() {
-            if genesis.templates_for(pattern).next().is_none() {
-                coverage.warnings.push(format!(
-                    "no policy's `for_each` covers the members of the pattern {}",
-                    pattern.name()
-                ));
-            }
-        }
-        for (policy, _) in genesis.declarations().filter(|(policy, _)| policy.for_each.is_none()) {
-            if policy.selectors().into_iter().any(Selector::has_placeholder) {
-                coverage.warnings.push(format!(
-                    "policy {} has no `for_each`, so nothing fills in its placeholders",
-                    policy.name
-                ));
-            }
-        }
+        coverage.warnings.extend(missing_for_each_warnings(genesis));
         coverage
     }
 
@@ -110,6 +80,47 @@ impl CoverageReport {
     pub const fn is_empty(&self) -> bool {
         self.templates.is_empty() && self.warnings.is_empty()
     }
+}
+
+/// Warns if an existing template at least doubles its targets, and gains too many to review one by one.
+fn growth_warning(name: &str, count: usize, count_before: usize, gained: &[TargetId]) -> Option<String> {
+    let has_doubled = count_before > 0 && gained.len() >= count_before;
+    if !has_doubled || gained.len() < GROWTH_WARNING_MIN_TARGETS {
+        return None;
+    }
+    let new = format_truncated_names(gained);
+    Some(format!("policy {name} would cover {count} targets instead of {count_before}; new targets: {new}"))
+}
+
+/// Counts the template's instances that are in shadow mode, or whose target is.
+fn count_in_shadow_mode(template: &Template, genesis: &Genesis) -> usize {
+    let instances = &genesis.policies[template.places.clone()];
+    let actions = instances.iter().filter_map(|policy| policy.action.as_ref());
+    let in_shadow = actions.filter(|action| {
+        action.controls.mode == PolicyMode::Shadow
+            || genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Shadow)
+    });
+    in_shadow.count()
+}
+
+/// Warns about each pattern that no template covers, and each policy that has placeholders but is no template.
+fn missing_for_each_warnings(genesis: &Genesis) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for pattern in genesis.patterns() {
+        if genesis.templates_for(pattern).next().is_none() {
+            warnings
+                .push(format!("no policy's `for_each` covers the members of the pattern {}", pattern.name()));
+        }
+    }
+    for (policy, _) in genesis.declarations().filter(|(policy, _)| policy.for_each.is_none()) {
+        if policy.selectors().into_iter().any(Selector::has_placeholder) {
+            warnings.push(format!(
+                "policy {} has no `for_each`, so nothing fills in its placeholders",
+                policy.name
+            ));
+        }
+    }
+    warnings
 }
 
 /// Returns a warning if the cluster has relays, and policies name sources that none of them carries.
@@ -174,19 +185,7 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     // A pattern's members join at run time, so a glob that overlaps a pattern may match targets later.
     let may_get_members = |glob: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
     if count == 0 && !may_get_members(&each.target) {
-        let why = match (all.len(), matched.len()) {
-            (0, _) => "the file has no targets; `quorate targets discover` finds them".to_owned(),
-            (targets, 0) => {
-                format!(
-                    "{} matches none of the {targets} targets ({})",
-                    each.target,
-                    format_truncated_names(all)
-                )
-            }
-            (_, targets) => {
-                format!("`except` excludes all {targets} targets that the `for_each` pattern matches")
-            }
-        };
+        let why = why_no_instances(&each.target, &all, matched.len());
         warnings.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
 
@@ -205,18 +204,35 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         ));
     }
 
-    // `Genesis::policy` finds only single policies, so a name that it does not find is a template's.
-    let is_other_template = |other: &str| other != name && genesis.policy(other).is_none();
-    // Instances differ if they use a placeholder, or each depends on its own instance of another template.
-    let instances_differ = template.policy.policy_dependencies().any(is_other_template)
-        || template.policy.selectors().into_iter().any(Selector::has_placeholder);
-    if count > 1 && !instances_differ {
+    if count > 1 && !instances_differ(&template.policy, genesis) {
         warnings.push(format!(
             "all {count} instances of policy {name} read the same series; use a placeholder such as \
              {{target.name}} to select a separate series for each target"
         ));
     }
     warnings
+}
+
+/// Explains why a template has no instances. Its `glob` matches `matched` of the file's targets.
+fn why_no_instances(glob: &str, all: &[&TargetId], matched: usize) -> String {
+    match (all.len(), matched) {
+        (0, _) => "the file has no targets; `quorate targets discover` finds them".to_owned(),
+        (targets, 0) => {
+            format!("{glob} matches none of the {targets} targets ({})", format_truncated_names(all))
+        }
+        (_, targets) => {
+            format!("`except` excludes all {targets} targets that the `for_each` pattern matches")
+        }
+    }
+}
+
+/// Returns whether a template's instances read different data: it uses a placeholder, or each instance depends
+/// on its own instance of another template.
+fn instances_differ(template: &Policy, genesis: &Genesis) -> bool {
+    // `Genesis::policy` finds only single policies, so a name that it does not find is a template's.
+    let is_other_template = |other: &str| other != template.name && genesis.policy(other).is_none();
+    template.policy_dependencies().any(is_other_template)
+        || template.selectors().into_iter().any(Selector::has_placeholder)
 }
 
 /// Returns a warning for each group of policies that change the same targets, if at least one of them is a
@@ -227,22 +243,8 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         let (policy, _) = declared[*index];
         policy
     };
-    // The indexes in `declared` of the policies that change each target.
-    let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
-    for (index, (policy, instances)) in declared.iter().enumerate() {
-        // A calendar's bound limits the other policies on its target, and does not compete with them.
-        if policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds() {
-            continue;
-        }
-        let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
-        // Notifications do not change a target, so they cannot conflict.
-        for action in actions.filter(|action| action.change != ActionKind::Notify) {
-            by_target.entry(&action.target).or_default().insert(index);
-        }
-    }
-
     let mut targets_by_rivals: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
-    for (target, policies) in by_target {
+    for (target, policies) in changing_policies_by_target(genesis) {
         // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.
         let groups =
             BTreeSet::from_iter(policies.iter().map(|index| policy_at(index).name.split('.').next()));
@@ -263,6 +265,23 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// Returns the policies that compete to change each target, by their positions in `Genesis::declarations`.
+fn changing_policies_by_target(genesis: &Genesis) -> BTreeMap<&TargetId, BTreeSet<usize>> {
+    let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
+    for (index, (policy, instances)) in genesis.declarations().enumerate() {
+        // A calendar's bound limits the other policies on its target, and does not compete with them.
+        if policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds() {
+            continue;
+        }
+        let actions = genesis.policies[instances].iter().filter_map(|policy| policy.action.as_ref());
+        // Notifications do not change a target, so they cannot conflict.
+        for action in actions.filter(|action| action.change != ActionKind::Notify) {
+            by_target.entry(&action.target).or_default().insert(index);
+        }
+    }
+    by_target
 }
 
 impl fmt::Display for TemplateCoverage {

@@ -379,20 +379,31 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         None => write_condition(lines, condition, indicator, *over),
     }
     if let Some(action) = action {
-        lines.write_line("[policy.then]");
-        lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));
-        // `min` and `max` are accepted only at low risk, and bind other policies only under these rules.
-        // Otherwise, the same action is written as a fixed size with one direction disabled.
-        let writes_bound = genesis.rules.calendars_set_bounds() && action.risk == Risk::Low;
-        let bound = if writes_bound { policy.calendar_bound() } else { None };
-        write_action(lines, action, kind, bound);
-        // `write_action` omits a rollback as the default. But under rules 4, a policy that may add capacity
-        // can default to `keep`, so its rollback must be explicit.
-        let may_add = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::SetSlots(_));
-        let may_keep = genesis.rules.keeps_added_capacity() && may_add && policy.evaluates_plan_effects();
-        if may_keep && action.controls.if_worse == IfWorse::Rollback {
-            lines.write_key("if_worse", IfWorse::Rollback);
-        }
+        write_then_table(lines, policy, action, kind, genesis);
+    }
+}
+
+/// Writes a policy's `[policy.then]` table.
+fn write_then_table(
+    lines: &mut PolicyTextWriter,
+    policy: &Policy,
+    action: &PolicyAction,
+    kind: Option<&TargetKind>,
+    genesis: &Genesis,
+) {
+    lines.write_line("[policy.then]");
+    lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));
+    // `min` and `max` are accepted only at low risk, and bind other policies only under these rules.
+    // Otherwise, the same action is written as a fixed size with one direction disabled.
+    let writes_bound = genesis.rules.calendars_set_bounds() && action.risk == Risk::Low;
+    let bound = if writes_bound { policy.calendar_bound() } else { None };
+    write_action(lines, action, kind, bound);
+    // `write_action` omits a rollback as the default. But under rules 4, a policy that may add capacity
+    // can default to `keep`, so its rollback must be explicit.
+    let may_add = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::SetSlots(_));
+    let may_keep = genesis.rules.keeps_added_capacity() && may_add && policy.evaluates_plan_effects();
+    if may_keep && action.controls.if_worse == IfWorse::Rollback {
+        lines.write_key("if_worse", IfWorse::Rollback);
     }
 }
 
@@ -572,23 +583,18 @@ fn write_action(
     kind: Option<&TargetKind>,
     bound: Option<CalendarBound>,
 ) {
-    let mut controls = action.controls;
     match bound {
         Some(CalendarBound::Min(min)) => lines.write_key("min", min),
         Some(CalendarBound::Max(max)) => lines.write_key("max", max),
         None => lines.write_line(change_text(action.change, kind)),
-    }
-    // `min` and `max` imply the disabled direction, and the parser rejects them together with `up` or `down`.
-    if bound.is_some() {
-        controls.up.way = DirectionState::Open;
-        controls.down.way = DirectionState::Open;
     }
     lines.write_key("cooldown", format_duration(action.cooldown));
     lines.write_key("expiry", format_duration(action.expiry));
     lines.write_key("risk", action.risk);
     lines.write_key("on_stale", action.on_stale);
     lines.write_key("verify_within", format_duration(action.verify_within));
-    write_controls(lines, &controls, kind);
+    let is_bound = bound.is_some();
+    write_controls(lines, &action.controls, kind, is_bound);
     if !action.witnesses.is_empty() {
         let witnesses: Vec<String> = action.witnesses.iter().map(format_toml_value).collect();
         lines.write_line(format_args!("witness = [{}]", witnesses.join(", ")));
@@ -620,8 +626,14 @@ fn change_text(change: ActionKind, kind: Option<&TargetKind>) -> String {
     }
 }
 
-/// Writes the mode, and each other control that differs from its default.
-fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind: Option<&TargetKind>) {
+/// Writes the mode, and each other control that differs from its default. `is_bound` is set if the action is
+/// written as a `min` or `max`.
+fn write_controls(
+    lines: &mut PolicyTextWriter,
+    controls: &PolicyControls,
+    kind: Option<&TargetKind>,
+    is_bound: bool,
+) {
     let PolicyControls { up, down, judged, if_worse, .. } = *controls;
     // Equal dead bands are written as one `dead_band`, and unequal ones for each direction. Zero means none.
     let is_one_band = up.dead_band == down.dead_band;
@@ -633,7 +645,9 @@ fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind:
     lines.write_key("plans_per_hour", controls.plans_per_hour);
     lines.write_key("changing_at_once", controls.changing_milli.map(format_thousandths));
     for (name, opposite, direction) in [("up", "down", up), ("down", "up", down)] {
-        if direction.way != DirectionState::Open {
+        let is_disabled = direction.way != DirectionState::Open;
+        // A bound already implies its disabled direction, and the parser rejects `up` or `down` beside it.
+        if is_disabled && !is_bound {
             lines.write_key(name, false);
         }
         lines.write_key(&format!("{name}_per_hour"), direction.slots_per_hour);

@@ -3,7 +3,7 @@
 
 use quorate_documents::{
     genesis::{Genesis, Parameters},
-    policy::{Condition, DetectorSpec},
+    policy::{Condition, DetectorSpec, PolicyAction},
 };
 use quorate_types::Millis;
 
@@ -89,51 +89,62 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     let mut policies = genesis.declared_policies();
     for policy in &mut policies {
         policy.over = policy.over.map(|over| speed.scale_duration(over));
-        match &mut policy.condition {
-            Condition::Threshold { hold: duration, .. }
-            | Condition::Conservation { over: duration, .. }
-            | Condition::Expression { hold: duration, .. } => {
-                *duration = speed.scale_duration(*duration);
-            }
-            Condition::Absence { .. }
-            | Condition::Inactivity { .. }
-            | Condition::Brake { .. }
-            | Condition::Failing(_) => {}
-            Condition::Goal(goal) => {
-                goal.wait = speed.scale_duration(goal.wait);
-                goal.startup = speed.scale_duration(goal.startup);
-            }
-            Condition::Detection { detection, hold } => {
-                *hold = speed.scale_duration(*hold);
-                if let DetectorSpec::Limit { within, .. } = detection.as_mut() {
-                    *within = speed.scale_duration(*within);
-                }
-            }
-            Condition::Capacity(capacity) => {
-                for duration in
-                    [&mut capacity.drain, &mut capacity.lead, &mut capacity.smooth, &mut capacity.keep]
-                {
-                    *duration = speed.scale_duration(*duration);
-                }
-            }
-        }
+        scale_condition(&mut policy.condition, speed);
         if let Some(action) = &mut policy.action {
-            action.cooldown = speed.scale_duration(action.cooldown);
-            action.verify_within = speed.scale_duration(action.verify_within);
-            if let Some(fallback) = &mut action.controls.fallback {
-                fallback.after = speed.scale_duration(fallback.after);
-            }
-            for direction in [&mut action.controls.up, &mut action.controls.down] {
-                direction.after_reversal = speed.scale_duration(direction.after_reversal);
-            }
-            // A plan could never be applied if it expired before it can be logged, or before operators can
-            // approve it. Operators still work in real time.
-            let time_to_log = scaled.parameters.activation_limit.times(2).min(action.expiry);
-            let time_to_approve = action.controls.approvals.within.plus(scaled.parameters.activation_limit);
-            action.expiry = speed.scale_duration(action.expiry).max(time_to_log).max(time_to_approve);
+            scale_action(action, scaled.parameters.activation_limit, speed);
         }
     }
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
+}
+
+/// Divides every duration in a condition by the speed.
+fn scale_condition(condition: &mut Condition, speed: ReplaySpeed) {
+    match condition {
+        Condition::Threshold { hold: duration, .. }
+        | Condition::Conservation { over: duration, .. }
+        | Condition::Expression { hold: duration, .. } => {
+            *duration = speed.scale_duration(*duration);
+        }
+        Condition::Absence { .. }
+        | Condition::Inactivity { .. }
+        | Condition::Brake { .. }
+        | Condition::Failing(_) => {}
+        Condition::Goal(goal) => {
+            goal.wait = speed.scale_duration(goal.wait);
+            goal.startup = speed.scale_duration(goal.startup);
+        }
+        Condition::Detection { detection, hold } => {
+            *hold = speed.scale_duration(*hold);
+            if let DetectorSpec::Limit { within, .. } = detection.as_mut() {
+                *within = speed.scale_duration(*within);
+            }
+        }
+        Condition::Capacity(capacity) => {
+            for duration in
+                [&mut capacity.drain, &mut capacity.lead, &mut capacity.smooth, &mut capacity.keep]
+            {
+                *duration = speed.scale_duration(*duration);
+            }
+        }
+    }
+}
+
+/// Divides the durations of an action by the speed. `activation_limit` is the time within which a plan must be
+/// logged during the replay.
+fn scale_action(action: &mut PolicyAction, activation_limit: Millis, speed: ReplaySpeed) {
+    action.cooldown = speed.scale_duration(action.cooldown);
+    action.verify_within = speed.scale_duration(action.verify_within);
+    if let Some(fallback) = &mut action.controls.fallback {
+        fallback.after = speed.scale_duration(fallback.after);
+    }
+    for direction in [&mut action.controls.up, &mut action.controls.down] {
+        direction.after_reversal = speed.scale_duration(direction.after_reversal);
+    }
+    // A plan could never be applied if it expired before it can be logged, or before operators can
+    // approve it. Operators still work in real time.
+    let time_to_log = activation_limit.times(2).min(action.expiry);
+    let time_to_approve = action.controls.approvals.within.plus(activation_limit);
+    action.expiry = speed.scale_duration(action.expiry).max(time_to_log).max(time_to_approve);
 }
 
 /// Returns the timing parameters divided by `speed`. Timeouts that depend on real machines and networks have

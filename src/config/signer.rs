@@ -98,13 +98,7 @@ impl Signer {
         let text = if is_regular_file { read_text().unwrap_or_default() } else { String::new() };
         let first_line = lines_without_comments(&text).next().unwrap_or_default();
 
-        if text.contains("PRIVATE KEY-----") {
-            let why =
-                "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead";
-            return Err(failed(why.to_owned()));
-        }
-        if first_line.ends_with(" PUBLIC KEY-----") {
-            let why = "this is a public key, which cannot sign; where one is enough, end its name in .pub";
+        if let Some(why) = pem_refusal(&text, first_line) {
             return Err(failed(why.to_owned()));
         }
 
@@ -126,17 +120,26 @@ impl Signer {
                 let why = "any user can change this signer's command; run `chmod o-w` on the file";
                 return Err(failed(why.to_owned()));
             }
-            let source = ConfigText { file: "signer file", text: &text };
-            let SignerFile { public_key, command } =
-                source.parse().map_err(|error| failed(error.to_string()))?;
-            let public = parse_public_key(&public_key).map_err(failed)?;
-            return Ok(Self { file: file.to_owned(), public, method: Method::Command(command) });
+            return Self::from_signer_file(file, &text);
         }
 
         if is_regular_file && file.extension().is_some_and(|extension| extension == "pub") {
             let why = "this is a public key, which cannot sign; name the file without .pub";
             return Err(failed(why.to_owned()));
         }
+        Self::from_secret_key_file(file)
+    }
+
+    /// Parses the `text` of a signer file, which names a public key and the command that signs for it.
+    fn from_signer_file(file: &Path, text: &str) -> Result<Self, SignerError> {
+        let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
+        let source = ConfigText { file: "signer file", text };
+        let SignerFile { public_key, command } = source.parse().map_err(|error| failed(error.to_string()))?;
+        let public = parse_public_key(&public_key).map_err(failed)?;
+        Ok(Self { file: file.to_owned(), public, method: Method::Command(command) })
+    }
+    fn from_secret_key_file(file: &Path) -> Result<Self, SignerError> {
+        let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
         match read_secret_key(file) {
             // A public key in hexadecimal looks like a secret key. If the user only followed the advice to
             // run `chmod`, it would be used as one.
@@ -181,5 +184,16 @@ impl Signer {
                 &format!(" (the message has {} bytes, which may exceed the signer's limit)", message.len());
         }
         Err(SignerError::Failed { file: self.file.clone(), why })
+    }
+}
+
+/// Returns why a key file cannot sign, if it is in PEM form.
+fn pem_refusal(text: &str, first_line: &str) -> Option<&'static str> {
+    if text.contains("PRIVATE KEY-----") {
+        Some("this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead")
+    } else if first_line.ends_with(" PUBLIC KEY-----") {
+        Some("this is a public key, which cannot sign; where one is enough, end its name in .pub")
+    } else {
+        None
     }
 }

@@ -42,18 +42,7 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
     let are_all_targets_known = |entry: &str| are_members_known || !may_be_member(entry);
     let mut found = Vec::new();
     let mut report_if_unmatched = |location: String, entry: &str, noun: &str, are_all_known: bool| {
-        if objects.iter().any(|id| matches_glob(entry, id)) {
-            return;
-        }
-        // If some objects are unknown, an apparent typo may name one of them. Then the entry is reported only
-        // if it is another spelling of a known object.
-        let near =
-            if are_all_known { nearest_target(entry, &objects) } else { other_spelling(entry, &objects) };
-        if are_all_known || near.is_some() {
-            let advice = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-            let text = format!("{location} {entry:?} matches no {noun}{advice}");
-            found.push(UnmatchedName { text, is_near: near.is_some() });
-        }
+        found.extend(describe_if_unmatched(&location, entry, noun, &objects, are_all_known));
     };
 
     for pattern in genesis.patterns() {
@@ -95,6 +84,29 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
         }
     }
     found
+}
+
+/// Describes a name or glob (`entry`) at `location` if it matches none of the `objects`, which the text calls
+/// `noun`. `are_all_known` is false if the entry could match an object that is not among them.
+fn describe_if_unmatched(
+    location: &str,
+    entry: &str,
+    noun: &str,
+    objects: &BTreeSet<&TargetId>,
+    are_all_known: bool,
+) -> Option<UnmatchedName> {
+    if objects.iter().any(|id| matches_glob(entry, id)) {
+        return None;
+    }
+    let near = if are_all_known {
+        nearest_target(entry, objects)
+    } else {
+        // An apparent typo may name an unknown object, so report only another spelling of a known one.
+        Some(other_spelling(entry, objects)?)
+    };
+    let advice = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
+    let text = format!("{location} {entry:?} matches no {noun}{advice}");
+    Some(UnmatchedName { text, is_near: near.is_some() })
 }
 
 /// Returns the object that is most like a name that matches none.

@@ -136,19 +136,7 @@ pub(super) fn find_recovery_point(
 ) -> Result<Option<RecoveryPoint>, DraftError> {
     let closings: Vec<ClosingStatement> =
         closed.iter().map(|text| text.decode_and_verify(before)).collect::<Result<_, _>>()?;
-    for (index, closing) in closings.iter().enumerate() {
-        let checkpoint = &closing.vote.checkpoint;
-        let mut earlier = closings[..index].iter();
-        if let Some(conflicting) = earlier.find(|other| are_contradictory(checkpoint, &other.vote.checkpoint))
-        {
-            let error = DraftRecoveryError::Contradiction {
-                one: conflicting.vote.voter,
-                other: closing.vote.voter,
-                height: checkpoint.height,
-            };
-            return Err(error.into());
-        }
-    }
+    check_closings_agree(&closings)?;
 
     let checkpoints = closings.iter().map(|closing| closing.vote.checkpoint);
     // A committed block outranks any height without one, because no quorum has signed such a height.
@@ -180,6 +168,24 @@ pub(super) fn find_recovery_point(
         chunks: state.chunk_count(),
         bytes: state.size_bytes(),
     }))
+}
+
+/// Checks that no two replicas have closed the epoch with contradictory checkpoints.
+fn check_closings_agree(closings: &[ClosingStatement]) -> Result<(), DraftError> {
+    for (index, closing) in closings.iter().enumerate() {
+        let checkpoint = &closing.vote.checkpoint;
+        let mut earlier = closings[..index].iter();
+        if let Some(conflicting) = earlier.find(|other| are_contradictory(checkpoint, &other.vote.checkpoint))
+        {
+            let error = DraftRecoveryError::Contradiction {
+                one: conflicting.vote.voter,
+                other: closing.vote.voter,
+                height: checkpoint.height,
+            };
+            return Err(error.into());
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

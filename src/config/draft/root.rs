@@ -159,18 +159,7 @@ impl Draft {
             }
         }
 
-        if replicas.is_empty() {
-            return Err(missing_part_error("no party has added a replica"));
-        }
-        // Reject an unsupported number of replicas.
-        CommitteeSize::new(replicas.len())?;
-        let has_api_addresses = replicas.iter().any(|replica| replica.api.is_some());
-        if has_api_addresses && let Some(replica) = replicas.iter().find(|replica| replica.api.is_none()) {
-            return Err(missing_part_error(format!(
-                "a replica of party {} has no API address, but others have one; add it again with --api HOST:PORT",
-                replica.owner
-            )));
-        }
+        check_replica_list(&replicas)?;
         if let Some(address) = find_duplicate_address(self.addresses()) {
             return Err(DraftError::SharedAddress(address.to_owned()));
         }
@@ -185,6 +174,23 @@ impl Draft {
         })?;
         Ok(UnixMillis::new(ms))
     }
+}
+
+/// Checks that the number of replicas is supported, and that either all or none of them have an API address.
+fn check_replica_list(replicas: &[RootReplica]) -> Result<(), DraftError> {
+    if replicas.is_empty() {
+        return Err(missing_part_error("no party has added a replica"));
+    }
+    // Reject an unsupported number of replicas.
+    CommitteeSize::new(replicas.len())?;
+    let has_api_addresses = replicas.iter().any(|replica| replica.api.is_some());
+    if has_api_addresses && let Some(replica) = replicas.iter().find(|replica| replica.api.is_none()) {
+        return Err(missing_part_error(format!(
+            "a replica of party {} has no API address, but others have one; add it again with --api HOST:PORT",
+            replica.owner
+        )));
+    }
+    Ok(())
 }
 
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.

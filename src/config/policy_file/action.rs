@@ -86,9 +86,7 @@ pub(super) fn check_then_clause(
 
     let (change, span) = check_change(&then, table_span, source)?;
     let sets_bound = then.min.is_some() || then.max.is_some();
-    let sets_direction = then.up.is_some() || then.down.is_some();
-    // A bound is stored as a fixed size with one direction disabled, so it conflicts with `up` and `down`.
-    if sets_bound && (policy.calendar_condition().is_none() || sets_direction || then.risk != Risk::Low) {
+    if sets_bound && !may_set_bound(&then, policy) {
         let message = "`min` and `max` need a calendar as the condition, as in `when = { during = \"office\" }`, a low \
              risk, and no `up` or `down`";
         return Err(source.error(span, message));
@@ -105,16 +103,7 @@ pub(super) fn check_then_clause(
         Some(cooldown) => check_cooldown(cooldown, source)?,
         None => targets.cooldown(policy, &target),
     };
-    // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
-    // it expires.
-    let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
-    // If the policy counts events over a period, those from before the plan take that long to age out.
-    let default_within = default_within.plus(policy.summed_period().unwrap_or(Millis::ZERO));
-    let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
-    if verify_within == Millis::ZERO {
-        let error_span = then.verify_within.as_ref().map_or(error_span, Spanned::span);
-        return Err(source.error(error_span, "verify_within must be more than 0"));
-    }
+    let verify_within = check_verify_within(&then, policy, cooldown, expiry, error_span, source)?;
 
     let controls = controls::check_controls(&then, change, &kind, source)?;
     let controls = PolicyControls { approvals, ..controls };
@@ -129,6 +118,35 @@ pub(super) fn check_then_clause(
         verify_within,
         target,
     })
+}
+
+/// Returns whether a policy may use `min` or `max`: it follows a calendar and has a low risk. A bound is stored as
+/// a fixed size with one direction disabled, so it also conflicts with `up` and `down`.
+fn may_set_bound(then: &ThenText, policy: &Policy) -> bool {
+    let sets_direction = then.up.is_some() || then.down.is_some();
+    policy.calendar_condition().is_some() && then.risk == Risk::Low && !sets_direction
+}
+
+/// Returns how long a plan has to take effect: the policy's `verify_within`, or its default.
+fn check_verify_within(
+    then: &ThenText,
+    policy: &Policy,
+    cooldown: Millis,
+    expiry: Millis,
+    error_span: Range<usize>,
+    source: ConfigText<'_>,
+) -> Result<Millis, ConfigError> {
+    // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
+    // it expires.
+    let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
+    // If the policy counts events over a period, those from before the plan take that long to age out.
+    let default_within = default_within.plus(policy.summed_period().unwrap_or(Millis::ZERO));
+    let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
+    if verify_within == Millis::ZERO {
+        let error_span = then.verify_within.as_ref().map_or(error_span, Spanned::span);
+        return Err(source.error(error_span, "verify_within must be more than 0"));
+    }
+    Ok(verify_within)
 }
 
 /// The default time after which a plan expires: about as long as an operator may need to notice the plan. A

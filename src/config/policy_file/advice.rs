@@ -30,15 +30,8 @@ pub(super) fn policy_action_note(
 
 /// Warns about a policy that can remove slots from a pool that another policy's capacity model or goal sizes.
 pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String> {
-    let action = policy.action.as_ref()?;
     let is_goal = matches!(policy.condition, Condition::Goal(_));
-    let can_shrink = is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_));
-    // A calendar's bound is meant to limit other policies, and a policy in shadow mode changes nothing.
-    let removes_slots = can_shrink
-        && action.controls.down.way == DirectionState::Open
-        && policy.calendar_bound().is_none()
-        && action.controls.mode == PolicyMode::Act;
-    if !removes_slots {
+    if !may_remove_slots(policy) {
         return None;
     }
     // Two goals would each report the other, so only the one whose name sorts first does. This also keeps a
@@ -67,6 +60,19 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     })
 }
 
+/// Returns whether a goal, or a policy that subtracts or sets slots, can shrink a pool against another policy.
+fn may_remove_slots(policy: &Policy) -> bool {
+    let Some(action) = &policy.action else { return false };
+    if policy.calendar_bound().is_some() {
+        return false; // A calendar's bound is meant to limit other policies.
+    }
+    let can_shrink = matches!(policy.condition, Condition::Goal(_))
+        || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_));
+    let is_enabled =
+        action.controls.mode == PolicyMode::Act && action.controls.down.way == DirectionState::Open;
+    can_shrink && is_enabled
+}
+
 /// Warns about a goal whose `backlog` and `running` gauges select one pool, while its `completions` counter
 /// may include the jobs of other pools.
 pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
@@ -93,14 +99,7 @@ fn filter_missing_from_completions<'a>(
     running: &Selector,
     completions: &Selector,
 ) -> Option<&'a str> {
-    // The counter may select the pool's jobs in another way, for example by the DAG that uses the pool.
-    let has_own_source = completions.source.is_some() && completions.source != backlog.source;
-    let has_own_label = completions.attributes.keys().any(|label| {
-        let selects_outcome = matches!(label.as_str(), "state" | "status");
-        !selects_outcome && !backlog.attributes.contains_key(label)
-    });
-    let has_own_filter = has_own_source || has_own_label;
-
+    let has_own_filter = selects_jobs_differently(completions, backlog);
     for (label, value) in &backlog.attributes {
         // A label that differs between the two gauges selects a job state, and not a pool.
         let selects_pool = running.attributes.get(label) == Some(value);
@@ -114,6 +113,17 @@ fn filter_missing_from_completions<'a>(
     }
     let lacks_source = backlog.source.is_some() && completions.source.is_none();
     (lacks_source && !has_own_filter).then_some("source")
+}
+
+/// Returns whether a goal's counter selects its jobs by a source or a label that the backlog does not use, for
+/// example by the DAG that uses the pool. A label for the jobs' outcome does not count.
+fn selects_jobs_differently(completions: &Selector, backlog: &Selector) -> bool {
+    let has_own_source = completions.source.is_some() && completions.source != backlog.source;
+    let has_own_label = completions.attributes.keys().any(|label| {
+        let selects_outcome = matches!(label.as_str(), "state" | "status");
+        !selects_outcome && !backlog.attributes.contains_key(label)
+    });
+    has_own_source || has_own_label
 }
 
 /// Warns about a policy that selects series by a label that remote write drops.

@@ -33,14 +33,7 @@ impl PolicyText {
         if let Some(schedule) =
             governance::check_schedule(when.during.as_ref(), when.outside.as_ref(), source)?
         {
-            let has_series = self.series.is_some()
-                || self.statistic.is_some()
-                || self.combine.is_some()
-                || !self.inputs.is_empty();
-            let has_timing = when.hold.is_some() || when.over.is_some() || when.sensitivity.is_some();
-            let has_other_condition =
-                when.expr.is_some() || when.has_non_detector_condition() || when.has_detector();
-            if has_series || has_timing || has_other_condition {
+            if self.has_keys_beside_calendar() {
                 let message = format!(
                     "a calendar as a condition takes no series and no other keys; to limit when this policy acts, move `{}` to `then`",
                     schedule.keyword()
@@ -56,13 +49,28 @@ impl PolicyText {
             let message = "`expr` can only be combined with `for`";
             return Err(source.error(expression.span(), message));
         }
-        if self.series.is_some() || self.statistic.is_some() || self.combine.is_some() {
+        if self.has_series_keys() {
             let message = "an expression reads the series under [policy.inputs]; remove `series`, `statistic` \
                  and `combine`";
             return Err(source.error(table_span, message));
         }
         let hold = when.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
         expression::check_expression(expression, self.inputs, hold, source)
+    }
+
+    /// Returns whether the policy has any of the keys that describe a single input.
+    fn has_series_keys(&self) -> bool {
+        self.series.is_some() || self.statistic.is_some() || self.combine.is_some()
+    }
+
+    /// Returns whether the policy has an input, or any key in `when` other than `during` and `outside`.
+    fn has_keys_beside_calendar(&self) -> bool {
+        let when = self.when.get_ref();
+        let has_input = self.has_series_keys() || !self.inputs.is_empty();
+        let has_timing = when.hold.is_some() || when.over.is_some() || when.sensitivity.is_some();
+        let has_other_condition =
+            when.expr.is_some() || when.has_non_detector_condition() || when.has_detector();
+        has_input || has_timing || has_other_condition
     }
 
     /// Validates a condition that is neither a calendar nor an expression.
@@ -75,10 +83,10 @@ impl PolicyText {
             let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
             return Err(source.error(name.span(), message));
         }
+        let has_series = self.has_series_keys();
         let mut when = self.when;
         // `failing` names its own two counters.
         if let Some(failing) = when.get_mut().failing.take() {
-            let has_series = self.series.is_some() || self.statistic.is_some() || self.combine.is_some();
             return failing::check_failing(failing, when.get_ref(), has_series, source);
         }
         // A goal's `series` counts arrivals and is optional. Without it, the backlog is the policy's
@@ -127,7 +135,6 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
         ));
     }
 
-    let silence_key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
     match (&text.above, &text.below, silence, text.capacity.take()) {
         (Some(above), None, None, None) => {
@@ -143,26 +150,33 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
             }
             scaling::check_capacity_model(capacity.into_inner(), source)
         }
-        (None, None, Some(limit), None) => {
-            check_no_timing_keys(silence_key, text.until.as_ref(), text.hold.as_ref(), source)?;
-            if text.over.is_some() {
-                let message = format!(
-                    "`{silence_key}` takes no `over`; for a fixed duration, write `{silence_key} = \"5m\"`"
-                );
-                return Err(source.error(limit.span(), message));
-            }
-            let after_milli_intervals = check_silence_limit(silence_key, limit, source)?;
-            Ok(match text.inactive {
-                Some(_) => Condition::Inactivity { after_milli_intervals },
-                None => Condition::Absence { after_milli_intervals },
-            })
-        }
+        (None, None, Some(limit), None) => check_silence_condition(limit, &text, source),
         (_, _, _, _) => {
             let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `failing`, `goal`, `capacity`, \
                  `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
             Err(source.error(table_span, message))
         }
     }
+}
+
+/// Validates an `absent` or `inactive` condition. `limit` is the value of whichever of the two `text` has.
+fn check_silence_condition(
+    limit: &Spanned<SilenceLimit>,
+    text: &WhenText,
+    source: ConfigText<'_>,
+) -> Result<Condition, ConfigError> {
+    let silence_key = if text.inactive.is_some() { "inactive" } else { "absent" };
+    check_no_timing_keys(silence_key, text.until.as_ref(), text.hold.as_ref(), source)?;
+    if text.over.is_some() {
+        let message =
+            format!("`{silence_key}` takes no `over`; for a fixed duration, write `{silence_key} = \"5m\"`");
+        return Err(source.error(limit.span(), message));
+    }
+    let after_milli_intervals = check_silence_limit(silence_key, limit, source)?;
+    Ok(match text.inactive {
+        Some(_) => Condition::Inactivity { after_milli_intervals },
+        None => Condition::Absence { after_milli_intervals },
+    })
 }
 
 /// Validates a threshold condition. Its symptom starts at the value `enter`, and ends at that of `until`.

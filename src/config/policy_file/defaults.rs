@@ -12,7 +12,7 @@ use super::{GenesisDefaults, IncompleteTarget, PolicyFile};
 use quorate_documents::{
     genesis::Genesis,
     pattern::{Pattern, base_of},
-    policy::Target,
+    policy::{BoundSource, Target},
 };
 use quorate_types::{PublicKey, TargetId};
 
@@ -168,8 +168,15 @@ impl PolicyFile {
             genesis.relays.clone_from(&known.relays);
         }
 
-        // If the file lists sources, an omitted one is removed, unless a relay carries it and so needs its
-        // owner.
+        let kept = self.omitted_sources_to_keep(&genesis, known);
+        genesis.sources.extend(kept);
+        genesis.sources.sort_by(|one, other| one.id.cmp(&other.id));
+        Ok(genesis)
+    }
+
+    /// Returns the `known` sources that the file's `genesis` omits but that must stay. If the file lists sources, an
+    /// omitted one is removed, unless a relay carries it and so needs its owner.
+    fn omitted_sources_to_keep(&self, genesis: &Genesis, known: &Genesis) -> Vec<BoundSource> {
         let relayed_sources = BTreeSet::from_iter(genesis.relays.iter().flat_map(|relay| &relay.sources));
         let mut kept = Vec::new();
         for source in &known.sources {
@@ -179,9 +186,7 @@ impl PolicyFile {
                 kept.push(source.clone());
             }
         }
-        genesis.sources.extend(kept);
-        genesis.sources.sort_by(|one, other| one.id.cmp(&other.id));
-        Ok(genesis)
+        kept
     }
 
     /// Returns the IDs of the targets and patterns in `known` whose current agent keys the caller must fetch
@@ -251,17 +256,7 @@ impl PolicyFile {
     /// Returns an entry for each target and pattern of the file, with its siblings: the targets and patterns
     /// in `known` from which it can inherit an owner and an agent key.
     fn entries(&mut self, known: &Genesis) -> Vec<Entry<'_>> {
-        // For each `[[target]]` table, collect those of its targets that the cluster already has.
-        let mut existing_rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
-        for target in &self.targets {
-            let rows = existing_rows.entry(target.table).or_default();
-            if let Some(existing) = known.target(&target.id) {
-                rows.push(Sibling::from(existing));
-            }
-        }
-        let by_table = BTreeMap::from_iter(
-            existing_rows.into_iter().map(|(table, rows)| (table, Rc::new(Siblings::from_iter(rows)))),
-        );
+        let by_table = self.existing_targets_by_table(known);
         let targets = self.targets.iter_mut().map(|target| {
             // A target's siblings are the existing targets of its table, or else the pattern that covers it.
             let siblings = match known.covering_pattern(&target.id) {
@@ -300,6 +295,18 @@ impl PolicyFile {
             }
         }));
         entries
+    }
+
+    /// Returns, for each `[[target]]` table, those of its targets that the cluster already has in `known`.
+    fn existing_targets_by_table(&self, known: &Genesis) -> BTreeMap<usize, Rc<Siblings>> {
+        let mut existing_rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
+        for target in &self.targets {
+            let rows = existing_rows.entry(target.table).or_default();
+            if let Some(existing) = known.target(&target.id) {
+                rows.push(Sibling::from(existing));
+            }
+        }
+        existing_rows.into_iter().map(|(table, rows)| (table, Rc::new(Siblings::from_iter(rows)))).collect()
     }
 }
 

@@ -38,6 +38,31 @@ impl WhenText {
         whole: Range<usize>,
         source: ConfigText<'_>,
     ) -> Result<Option<Condition>, ConfigError> {
+        let Some(detector) = self.take_detector(whole, source)? else { return Ok(None) };
+        let span = detector.span();
+        let detection = detector.into_inner();
+        if self.has_non_detector_condition() {
+            let message = "a detector learns its own thresholds, so it can only be combined with `for`";
+            return Err(source.error(span, message));
+        }
+        if let Some(hold) = &self.hold
+            && detection.fires_on_single_value()
+        {
+            let message =
+                "this `unusual` detector triggers on a single value and has no duration; remove `for`";
+            return Err(source.error(hold.span(), message));
+        }
+        let hold = self.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
+        Ok(Some(Condition::Detection { detection: Box::new(detection), hold }))
+    }
+
+    /// Takes the keys of all detectors out of the condition, and returns the only detector that they describe, if any.
+    /// `whole` is the location of the condition.
+    fn take_detector(
+        &mut self,
+        whole: Range<usize>,
+        source: ConfigText<'_>,
+    ) -> Result<Option<Spanned<DetectorSpec>>, ConfigError> {
         let second_input = |series, statistic| {
             Ok(Indicator {
                 selector: check_series(series, source)?,
@@ -90,18 +115,6 @@ impl WhenText {
                 return Err(source.error(whole, "a condition can have only one detector"));
             }
         };
-        if self.has_non_detector_condition() {
-            let message = "a detector learns its own thresholds, so it can only be combined with `for`";
-            return Err(source.error(span, message));
-        }
-        if let Some(hold) = &self.hold
-            && detection.fires_on_single_value()
-        {
-            let message =
-                "this `unusual` detector triggers on a single value and has no duration; remove `for`";
-            return Err(source.error(hold.span(), message));
-        }
-        let hold = self.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
-        Ok(Some(Condition::Detection { detection: Box::new(detection), hold }))
+        Ok(Some(Spanned::new(span, detection)))
     }
 }

@@ -87,17 +87,7 @@ pub(super) fn check_expression(
         source.error(index..span.end, error.why)
     })?;
 
-    let mut indicators = Vec::new();
-    let mut unread = inputs;
-    for name in expression.names() {
-        let (_, input) =
-            unread.remove_entry(name.as_str()).expect("the expression refers only to declared inputs");
-        indicators.push(check_input(input, source)?);
-    }
-    if let Some(name) = unread.keys().next() {
-        let message = format!("the expression does not read {}: remove this input", name.get_ref());
-        return Err(source.error(name.span(), message));
-    }
+    let indicators = check_inputs(&expression, inputs, source)?;
     // A policy stores its first input as its indicator, and the others in its condition.
     let mut indicators = indicators.into_iter();
     Ok(ParsedCondition {
@@ -109,6 +99,26 @@ pub(super) fn check_expression(
         },
         offsets,
     })
+}
+
+/// Validates the inputs, and returns them in the order of the expression's names. Fails if one is never read.
+fn check_inputs(
+    expression: &Expression,
+    inputs: BTreeMap<Spanned<String>, InputText>,
+    source: ConfigText<'_>,
+) -> Result<Vec<Indicator>, ConfigError> {
+    let mut indicators = Vec::new();
+    let mut unread = inputs;
+    for name in expression.names() {
+        let (_, input) =
+            unread.remove_entry(name.as_str()).expect("the expression refers only to declared inputs");
+        indicators.push(check_input(input, source)?);
+    }
+    if let Some(name) = unread.keys().next() {
+        let message = format!("the expression does not read {}: remove this input", name.get_ref());
+        return Err(source.error(name.span(), message));
+    }
+    Ok(indicators)
 }
 
 /// Parses an arithmetic formula over one input. An [`Expression`] must be a condition, so the formula is
@@ -461,27 +471,20 @@ fn check_operand_count(operands: usize, at: usize) -> Result<u8, ExpressionParse
 /// Maps a byte offset in the value of a TOML string to the offset in its source text, which includes quotes
 /// and escapes. The value must be ASCII up to that offset.
 fn offset_in_raw_string(raw: &str, at: usize) -> usize {
-    let is_multi_line = raw.starts_with("\"\"\"") || raw.starts_with("'''");
-    let body = if is_multi_line {
-        let after_quotes = &raw[3..];
-        // The newline after the opening quotes is not part of the value.
-        after_quotes.strip_prefix("\r\n").or(after_quotes.strip_prefix('\n')).unwrap_or(after_quotes)
-    } else {
-        raw.get(1..).unwrap_or_default()
-    };
     // Strings in single quotes are literal.
     let has_escapes = raw.starts_with('"');
 
     // Advance through the source text (`index`) and the value (`value_offset`) together.
-    let mut index = raw.len() - body.len();
+    let mut index = opening_delimiter_length(raw);
     let mut value_offset = 0;
     while let Some(rest) = raw.get(index..) {
         let escaped = if has_escapes { rest.strip_prefix('\\') } else { None };
-        // A backslash before white space continues the line, and neither is part of the value.
         if let Some(escaped) = escaped
             && escaped.starts_with([' ', '\t', '\r', '\n'])
         {
-            index += rest.len() - escaped.trim_start().len();
+            // This backslash continues the line. Skip it and the white space, which are not part of the value.
+            let next_line = escaped.trim_start();
+            index = raw.len() - next_line.len();
             continue;
         }
         if value_offset == at {
@@ -499,6 +502,16 @@ fn offset_in_raw_string(raw: &str, at: usize) -> usize {
         };
     }
     index.min(raw.len())
+}
+
+/// Returns the number of bytes before the value in a TOML string's source text: the opening quotes, and in a
+/// multi-line string a newline that follows them directly.
+fn opening_delimiter_length(raw: &str) -> usize {
+    let body = match raw.strip_prefix("\"\"\"").or(raw.strip_prefix("'''")) {
+        Some(lines) => lines.strip_prefix("\r\n").or(lines.strip_prefix('\n')).unwrap_or(lines),
+        None => raw.get(1..).unwrap_or_default(),
+    };
+    raw.len() - body.len()
 }
 
 #[cfg(test)]

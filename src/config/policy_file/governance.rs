@@ -7,7 +7,7 @@ use toml::Spanned;
 use super::{
     calendar::check_calendars,
     fields::check_fraction,
-    text::{KeyText, PolicyFileText},
+    text::{KeyText, PolicyFileText, PolicyText},
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -127,21 +127,31 @@ pub(super) fn check_governance(
     }
 
     for policy in file.policy.iter().map(Spanned::get_ref) {
-        let name = policy.name.get_ref();
-        if policy.page {
-            governance.pages.insert(name.clone());
-        }
-        if let Some(then) = policy.then.as_ref().map(Spanned::get_ref) {
-            if let Some(schedule) = check_schedule(then.during.as_ref(), then.outside.as_ref(), source)? {
-                governance.schedules.insert(name.clone(), schedule);
-            }
-            if let Some(fraction) = &then.max_paused {
-                governance.pause_caps.insert(name.clone(), check_fraction("max_paused", fraction, source)?);
-            }
-        }
+        add_policy_settings(&mut governance, policy, source)?;
         locations.push(("policy", policy.name.clone()));
     }
     Ok((governance, NameLocations(locations)))
+}
+
+/// Adds the settings of one policy that the governance stores: its paging, schedule and pause cap.
+fn add_policy_settings(
+    governance: &mut Governance,
+    policy: &PolicyText,
+    source: ConfigText<'_>,
+) -> Result<(), ConfigError> {
+    let name = policy.name.get_ref();
+    if policy.page {
+        governance.pages.insert(name.clone());
+    }
+    if let Some(then) = policy.then.as_ref().map(Spanned::get_ref) {
+        if let Some(schedule) = check_schedule(then.during.as_ref(), then.outside.as_ref(), source)? {
+            governance.schedules.insert(name.clone(), schedule);
+        }
+        if let Some(fraction) = &then.max_paused {
+            governance.pause_caps.insert(name.clone(), check_fraction("max_paused", fraction, source)?);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the schedule that `during` or `outside` specifies, if either is set.

@@ -5,7 +5,7 @@
 use super::advice::may_share_a_target;
 use quorate_documents::{
     genesis::Genesis,
-    governance::{CalendarBound, Schedule},
+    governance::{Calendar, CalendarBound, Schedule},
     policy::{
         ActionKind, Condition, DirectionState, Policy, PolicyAction, PolicyMode, TargetKind, ThresholdSide,
         expression::{StepValue, Truth},
@@ -23,35 +23,41 @@ const MILLIS_PER_MINUTE: u64 = 60_000;
 /// Returns a warning for each pair of enabled policies that can move one target in opposite directions at
 /// once.
 pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
-    let acting = genesis.declarations().filter_map(|(policy, _)| {
-        if matches!(policy.condition, Condition::Brake { .. }) {
-            return None; // A goal engages and releases its brake in turn.
-        }
-        let action = policy.action.as_ref()?;
-        (action.controls.mode == PolicyMode::Act).then_some((policy, action))
-    });
-    let acting = Vec::from_iter(acting);
+    let declared = genesis.declarations().map(|(policy, _)| policy);
+    let acting = Vec::from_iter(declared.filter(|policy| {
+        // A goal engages and releases its brake in turn, so its two brake policies never conflict.
+        let is_brake = matches!(policy.condition, Condition::Brake { .. });
+        !is_brake && policy.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
+    }));
     let mut warnings = Vec::new();
-    for (index, (one, one_action)) in acting.iter().enumerate() {
-        for (other, other_action) in &acting[index + 1..] {
-            // A template names no real target, so take the kind from whichever policy does.
-            let kind = genesis
-                .target(&one_action.target)
-                .or(genesis.target(&other_action.target))
-                .map(|target| &target.kind);
-            let opposes = match (one.calendar_bound(), other.calendar_bound()) {
-                (Some(CalendarBound::Min(min)), Some(CalendarBound::Max(max)))
-                | (Some(CalendarBound::Max(max)), Some(CalendarBound::Min(min))) => min > max,
-                // Under these rules, other policies stay within a calendar's bound, so they cannot undo it.
-                (Some(_), _) | (_, Some(_)) if genesis.rules.calendars_set_bounds() => false,
-                (_, _) => undoes(one_action, other_action, kind) || undoes(other_action, one_action, kind),
-            };
-            if opposes && may_share_a_target(one, other) && can_hold_together(one, other, genesis) {
+    for (index, one) in acting.iter().enumerate() {
+        for other in &acting[index + 1..] {
+            if oppose(one, other, genesis)
+                && may_share_a_target(one, other)
+                && can_hold_together(one, other, genesis)
+            {
                 warnings.push(describe(one, other));
             }
         }
     }
     warnings
+}
+
+/// Returns whether two policies would move a target in opposite directions, if they shared it.
+fn oppose(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
+    let (Some(one_action), Some(other_action)) = (&one.action, &other.action) else { return false };
+    // A template names no real target, so take the kind from whichever policy does.
+    let kind = genesis
+        .target(&one_action.target)
+        .or(genesis.target(&other_action.target))
+        .map(|target| &target.kind);
+    match (one.calendar_bound(), other.calendar_bound()) {
+        (Some(CalendarBound::Min(min)), Some(CalendarBound::Max(max)))
+        | (Some(CalendarBound::Max(max)), Some(CalendarBound::Min(min))) => min > max,
+        // Under these rules, other policies stay within a calendar's bound, so they cannot undo it.
+        (Some(_), _) | (_, Some(_)) if genesis.rules.calendars_set_bounds() => false,
+        (_, _) => undoes(one_action, other_action, kind) || undoes(other_action, one_action, kind),
+    }
 }
 
 /// Formats the warning about two opposing policies, with the remedy that suits their conditions.
@@ -145,25 +151,11 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
         Some((genesis.governance.calendars.get(&schedule.calendar)?, schedule.is_during))
     });
     let calendars = Vec::from_iter(calendars);
-    let is_in_all =
-        |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
-    // The answer can change only when a calendar does, so only those times are tested.
-    let has_overlap = |from: UnixMillis, until: UnixMillis| {
-        let mut time = from;
-        while !is_in_all(time) {
-            let changes =
-                calendars.iter().filter_map(|(calendar, _)| calendar.next_change(time, until.since(time)));
-            let Some(next_change) = changes.min() else { return false };
-            time = next_change;
-        }
-        true
-    };
-
     // Start where the offsets of all time zones are known. Those of UTC start at zero, and any date will do.
     let first_offsets = calendars.iter().filter_map(|(calendar, _)| calendar.zone.offsets.first());
     let known_from = first_offsets.map(|(from, _)| *from).max();
     let start = known_from.filter(|from| *from > UnixMillis::ZERO).unwrap_or(ANY_DATE);
-    if has_overlap(start, start.plus(YEAR)) {
+    if overlap_between(&calendars, start, start.plus(YEAR)) {
         return true;
     }
     // A one-off period may lie outside that year.
@@ -171,6 +163,22 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     one_off_periods.any(|(first_minute, _)| {
         let from = UnixMillis::new(first_minute * MILLIS_PER_MINUTE);
         // `from` is a local time, so allow a day for its offset. A further week covers every weekly period.
-        has_overlap(from.minus(DAY), from.plus(DAY.times(8)))
+        overlap_between(&calendars, from.minus(DAY), from.plus(DAY.times(8)))
     })
+}
+
+/// Returns whether there is a time between `from` and `until` that meets all the schedules. Each is a calendar,
+/// and whether the time must lie during it or outside it.
+fn overlap_between(calendars: &[(&Calendar, bool)], from: UnixMillis, until: UnixMillis) -> bool {
+    let meets_all =
+        |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
+    let mut time = from;
+    while !meets_all(time) {
+        // The answer can change only when a calendar does, so only those times are tested.
+        let changes =
+            calendars.iter().filter_map(|(calendar, _)| calendar.next_change(time, until.since(time)));
+        let Some(next_change) = changes.min() else { return false };
+        time = next_change;
+    }
+    true
 }

@@ -12,6 +12,7 @@ use std::{
 use super::{
     PolicyFile,
     candidate::{CandidateValidator, TargetCandidate},
+    target::FileTarget,
     text::{PolicyFileText, TargetTableText},
 };
 use crate::policy_text::format_toml_value as quoted;
@@ -232,11 +233,7 @@ impl EngineListing {
         let prefix = format!("{}/", self.prefix);
         let mut existing_ids = BTreeSet::new();
         for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
-            // A target's ID may be hand-picked, so match it by its labels if it has them all.
-            let values: Option<Vec<String>> =
-                self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
-            let listed_id =
-                values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values));
+            let listed_id = self.listed_id_of(target);
             let item = discovered.get(&listed_id);
             existing_ids.insert(listed_id);
             if !in_scope(&target.id) {
@@ -270,6 +267,14 @@ impl EngineListing {
             }
         }
         existing_ids
+    }
+
+    /// Returns the ID under which the engine would list a target of the file. The target's own ID may be
+    /// hand-picked, so it is used only if a label is missing.
+    fn listed_id_of(&self, target: &FileTarget) -> TargetId {
+        let values: Option<Vec<String>> =
+            self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
+        values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values))
     }
 
     /// Describes a discovered item for validation. `values` are the values of its identifying labels, and

@@ -124,14 +124,14 @@ pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result
     };
     let ApprovalsText { needed, within, owner } = *written.get_ref();
     // Writing `approvals` asks for at least one, even if the risk level requires none.
-    let needed = needed.unwrap_or_else(|| required_by_risk.max(1));
+    let min_approvals = required_by_risk.max(1);
+    let needed = needed.unwrap_or(min_approvals);
     let within = within.map_or(DEFAULT_APPROVAL_TIMEOUT, |DurationText(within)| within);
     let max_approvals = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
-    if !(required_by_risk.max(1)..=max_approvals).contains(&needed) || within == Millis::ZERO {
+    if !(min_approvals..=max_approvals).contains(&needed) || within == Millis::ZERO {
         let message = format!(
-            "`needed` must be from {} to {max_approvals} at this risk level, and `within` must be \
-             more than 0; for a low-risk policy that needs no approval, omit `approvals`",
-            required_by_risk.max(1)
+            "`needed` must be from {min_approvals} to {max_approvals} at this risk level, and `within` must be \
+             more than 0; for a low-risk policy that needs no approval, omit `approvals`"
         );
         return Err(source.error(written.span(), message));
     }
