@@ -46,6 +46,28 @@ fn the_repository_has_no_rule_violations() {
     assert!(breaches.is_empty(), "{} violations:\n{}", breaches.len(), breaches.join("\n"));
 }
 
+#[test]
+fn the_two_pages_for_someone_who_only_watches_have_no_term_from_consensus() {
+    const TERMS: [&str; 9] = [
+        "byzantine",
+        "certificate",
+        "certified",
+        "committee",
+        "consensus",
+        "epoch",
+        "genesis",
+        "quorum",
+        "replica",
+    ];
+    for (page, text) in
+        [("scan", include_str!("../../docs/scan.md")), ("watch", include_str!("../../docs/watch.md"))]
+    {
+        let text = text.to_lowercase().replace("tls certificate", "").replace("ca certificate", "");
+        let used = Vec::from_iter(TERMS.into_iter().filter(|term| text.contains(term)));
+        assert_eq!(used, [""; 0], "in docs/{page}.md");
+    }
+}
+
 /// Checks that migration numbers are unique. The database tracks migrations by number and rejects a second
 /// one with the same number.
 #[test]
@@ -150,8 +172,15 @@ fn project_files() -> Vec<(String, String)> {
         "dashboards",
         "packaging",
     ];
-    const SCANNED_FILES: &[&str] =
-        &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
+    const SCANNED_FILES: &[&str] = &[
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "SECURITY.md",
+        "justfile",
+        "Cargo.toml",
+    ];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
     for directory in SCANNED_DIRECTORIES {
