@@ -88,7 +88,7 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
     drop(output.human_line(format_args!("watching, and listening on {}", watcher.url())));
     if !watcher.has_destinations() {
         drop(output.warn(
-            "no destination is set, so a page reaches nobody; set a webhook, as docs/paging.md describes",
+            "no destination is set, so a page reaches nobody; set a webhook, as docs/watch.md describes",
         ));
     }
     notify_ready();
