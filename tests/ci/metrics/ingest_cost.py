@@ -22,8 +22,9 @@ BASE_PORT = 29080
 SECONDS = 30
 # The points in a request, and the requests per second.
 LOADS = ((20, 400), (2000, 25))
-# For the throughput, each load is sent as bursts of this many seconds of its requests.
-BURSTS, BURST_SECONDS, CONNECTIONS = 9, 4, 4
+# For the throughput, each load is sent as bursts of this many seconds of its requests. A burst is over in a
+# fraction of a second, so the median needs many.
+BURSTS, BURST_SECONDS, CONNECTIONS = 45, 4, 4
 POLICY = """
 [[policy]]
 name = "events"
@@ -85,6 +86,8 @@ def measure_throughput(clusters: list[OneReplica], points: int, rate: int) -> li
     start = time.time_ns()
     rates: list[list[float]] = [[] for _ in clusters]
     for burst in range(BURSTS):
+        # Without the pause, the log would overflow and turn itself off.
+        time.sleep(max(0, start / 1e9 + burst * BURST_SECONDS - time.time()))
         for index in range(len(clusters))[:: 1 if burst % 2 else -1]:
             bodies = [encode(labels, start, burst) for _ in range(rate * BURST_SECONDS)]
             rates[index].append(send_burst(clusters[index], bodies))
