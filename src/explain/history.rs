@@ -191,6 +191,9 @@ impl HistoryFilter {
         let is_in_period = self.since.is_none_or(|since| since <= entry.time_ms)
             && self.until.is_none_or(|until| entry.time_ms <= until);
         let is_before_cursor = self.before.is_none_or(|before| (entry.height, entry.ordinal) < before);
+        if !is_in_period || !is_before_cursor {
+            return false; // This saves the scans below, which can cover thousands of names.
+        }
         let matches_target = self.target.as_ref().is_none_or(has_target);
         let matches_policy =
             self.policy.as_ref().is_none_or(|wanted| entry.policy_names().any(|name| name == wanted));
@@ -198,6 +201,6 @@ impl HistoryFilter {
             Some(plan) => entry.plan == Some(plan),
             None => !self.only_plans || entry.plan.is_some(),
         };
-        is_in_period && is_before_cursor && matches_target && matches_policy && matches_plan
+        matches_target && matches_policy && matches_plan
     }
 }

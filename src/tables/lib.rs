@@ -292,8 +292,9 @@ fn header_candidates(text: &str, separator: u8) -> impl Iterator<Item = CsvHeade
 /// the `separators` in turn, and returns the one that works with the header.
 fn find_header_above_time(text: &str, separators: &[u8]) -> Option<(u8, CsvHeader)> {
     separators.iter().find_map(|&separator| {
+        let top_rows = Vec::from_iter(CsvRecords::new(text, separator).take(MAX_TITLE_ROWS + 1));
         let is_above_time = |header: &CsvHeader| {
-            let first_data_row = CsvRecords::new(text, separator).nth(header.rows);
+            let first_data_row = top_rows.get(header.rows);
             first_data_row.is_some_and(|row| time::is_time(&header.time_text(&row.cells)))
         };
         let header = header_candidates(text, separator).find(is_above_time)?;

@@ -246,7 +246,6 @@ where
         chunks: ChunkResponse,
     ) -> Result<(), InputRejection> {
         match self.transfer.receive_chunks(from, chunks) {
-            // `Yes` means that a missing chunk was stored, and `Again` that all chunks were already known.
             ChunkResponseOutcome::Stored | ChunkResponseOutcome::NothingNew => {}
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
             ChunkResponseOutcome::InvalidProof => return Err(InputRejection::FalseChunk),

@@ -83,8 +83,8 @@ pub(super) async fn read_history<P: RunPages>(
     }
     // An old run that is stuck matters too. Without `known`, nothing rules one out.
     let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);
-    let may_have_unseen_open_run = known.is_none_or(|known| known.iter().any(is_unseen));
-    if stop != Stop::EndOfList && may_have_unseen_open_run {
+    let may_have_unseen_open_run = || known.is_none_or(|known| known.iter().any(is_unseen));
+    if stop != Stop::EndOfList && may_have_unseen_open_run() {
         let never_enough = |_: &Runs| false;
         read_pages(pages, Selection::Open, MAX_SEARCHED_RECORDS, never_enough, &mut records).await?;
     }

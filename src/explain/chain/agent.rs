@@ -85,7 +85,7 @@ impl ChainWalk<'_> {
             ),
             Some(error) if !error.is_dropped_plan() && unapplied_count > 0 => {
                 let stop_command = self.stop_command_before_resume(target);
-blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
+                blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(
                         "fix that error, then end the backoff with {stop_command}`quorate resume --target {target}`"
                     ),

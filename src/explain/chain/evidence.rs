@@ -109,7 +109,7 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns what it shows that a threshold's input has had no samples after `since`. Returns `None` for a counter
+    /// Returns the evidence for a threshold whose input has had no samples after `since`. Returns `None` for a counter
     /// that had no events, which is a recovery.
     fn evidence_without_samples(&self, since: UnixMillis) -> Option<Evidence> {
         let indicator = &self.policy.indicator;
