@@ -91,10 +91,8 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     let mut parts = text.split("://");
     let mut cleaned = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let is_http = cleaned.ends_with("http") || cleaned.ends_with("https");
-        let ends_url = |letter: char| letter.is_whitespace() || "\"\\".contains(letter);
-        let url = part.split(ends_url).next().unwrap_or_default();
-        let login_end = if is_http { find_end_of_login(url) } else { LoginEnd::None };
+        let is_http = ["http", "https"].iter().any(|scheme| ends_with_scheme(&cleaned, scheme));
+        let login_end = if is_http { find_end_of_login(url_at_start(part)) } else { LoginEnd::None };
         cleaned.push_str("://");
         match login_end {
             LoginEnd::None => cleaned.push_str(part),
@@ -104,6 +102,33 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
         }
     }
     Cow::Owned(cleaned)
+}
+
+fn ends_with_scheme(text: &str, scheme: &str) -> bool {
+    let end = text.get(text.len().saturating_sub(scheme.len())..);
+    end.is_some_and(|end| end.eq_ignore_ascii_case(scheme))
+}
+
+/// Returns the rest of a URL from a text that starts after its scheme. A space, a quote or a backslash ends the URL,
+/// unless it is inside a password.
+fn url_at_start(text: &str) -> &str {
+    let ends_url = |letter: char| letter.is_whitespace() || "\"\\".contains(letter);
+    let first_word = text.split(ends_url).next().unwrap_or_default();
+    let line = text.lines().next().unwrap_or_default();
+    match line.find('@') {
+        Some(at) if at >= first_word.len() && starts_with_password(first_word) => &line[..=at],
+        Some(_) | None => first_word,
+    }
+}
+
+/// Returns whether the first colon after a URL's scheme starts a password, because no port can follow it.
+fn starts_with_password(rest: &str) -> bool {
+    let Some((name, after_colon)) = rest.split_once(':') else { return false };
+    let is_host_or_path = name.contains(['[', '/']);
+    // A message may put punctuation right after a URL.
+    let port =
+        after_colon.split(['/', '?', '#', ':', ',', ';', ')', '.', '`', '\'']).next().unwrap_or_default();
+    !is_host_or_path && !port.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -121,6 +146,18 @@ mod tests {
         for url in ["https://host/a@b", "https://[::1]:8/a@b", "https://host:8/a%40b"] {
             assert!(!has_ambiguous_login(url), "{url}");
             assert_eq!(without_logins(url), url);
+        }
+    }
+
+    #[test]
+    fn a_password_with_spaces_or_quotes_is_not_printed_whatever_the_case_of_the_scheme() {
+        for (scheme, password) in [("http", "se cret"), ("https", "se\"cr\\et x"), ("HTTPS", "secret")] {
+            let text = format!("at {scheme}://ada:{password}@host:8/api by a@b");
+            assert_eq!(without_logins(&text), format!("at {scheme}://host:8/api by a@b"));
+        }
+        for url in ["http://host:8", "http://host:8:", "http://host:", "http://[::1]:8", "http://host/a:b"] {
+            let text = format!("{url} refused a@b");
+            assert_eq!(without_logins(&text), text);
         }
     }
 
