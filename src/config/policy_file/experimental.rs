@@ -1,10 +1,13 @@
 //! Notes about policies that act with an experimental feature. The README lists the same features.
 //!
-//! Invariant: a policy that only pages, notifies or is in shadow mode gets no note.
+//! Invariant: a policy that only pages or notifies, or lacks `mode = "act"`, gets no note.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_documents::policy::{ActionKind, Condition, IfWorse, Policy, PolicyMode, Statistic};
+use quorate_documents::{
+    plan::OnStale,
+    policy::{ActionKind, Condition, IfWorse, Policy, PolicyMode, Statistic},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Feature {
@@ -98,6 +101,9 @@ fn reads_counter(policy: &Policy) -> bool {
 }
 
 fn resumes_automatically(policy: &Policy) -> bool {
-    policy.resumes()
-        || policy.action.as_ref().is_some_and(|action| action.controls.if_worse == IfWorse::Resume)
+    let Some(action) = &policy.action else { return false };
+    let is_resume = |change| matches!(change, ActionKind::Resume | ActionKind::ResumeManualPause);
+    let falls_back_to_resume = action.controls.fallback.is_some_and(|fallback| is_resume(fallback.change));
+    let may_roll_back = action.controls.if_worse == IfWorse::Resume || action.on_stale == OnStale::Rollback;
+    policy.resumes() || falls_back_to_resume || (action.change == ActionKind::Pause && may_roll_back)
 }

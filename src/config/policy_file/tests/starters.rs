@@ -97,6 +97,11 @@ fn only_a_policy_that_acts_with_an_experimental_feature_gets_a_note() {
         (format!("[[policy]]\nname = 'p'\npage = true\n{counter}\n"), None),
         (policy("p", &detector, "pause = true"), Some("an anomaly detector")),
         (through_finding, Some("an anomaly detector")),
+        (policy("p", &gauge, "pause = true, on_stale = 'rollback'"), Some("an automatic resume")),
+        (
+            policy("p", &gauge, "pause = true, fallback = { after = '5m', resume = true }"),
+            Some("an automatic resume"),
+        ),
         (policy("p", &gauge, "resume = true"), Some("an automatic resume")),
         (policy("p", &gauge, "pause = true, if_worse = 'resume'"), Some("an automatic resume")),
     ] {
