@@ -138,6 +138,8 @@ impl Signer {
         let public = parse_public_key(&public_key).map_err(failed)?;
         Ok(Self { file: file.to_owned(), public, method: Method::Command(command) })
     }
+
+    /// Creates a signer that holds the secret key from `file` in memory.
     fn from_secret_key_file(file: &Path) -> Result<Self, SignerError> {
         let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
         match read_secret_key(file) {

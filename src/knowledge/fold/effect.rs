@@ -254,27 +254,29 @@ pub(super) fn compare_symptom(
     let Some(reading) = reading else { return PlanEffect::Inconclusive };
     let window_length = genesis.parameters.window;
     match &policy.condition {
-Condition::Expression { expression, .. } => {
-evaluate_expression_effect(expression, &genesis.readings_for_policy(index, &closed.readings))
-}
-Condition::Threshold { side, leave, .. } => {
-let baseline_end = baseline.last().map(|last| last.window.end_time(window_length));
-let Some(value) = value_sampled_after(reading, baseline_end) else { return PlanEffect::Inconclusive };
-let now = IndicatorObservation { window: closed.window, value };
-evaluate_threshold_effect(*side, *leave, now, baseline)
-}
-Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals } => {
-evaluate_silence_effect(reading, closed.window.end_time(window_length), *after_milli_intervals)
-}
-// Only a later run can end a series of failures, and none may be due.
-Condition::Failing(_)
-// A conservation check has no action.
-| Condition::Conservation { .. }
-// A recommendation has no threshold to return to. Added workers are judged by their gain (FOLD-E12).
-| Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
-// A detector's baseline adapts to the observed values, so there is no fixed reference.
-| Condition::Detection { .. } => PlanEffect::Inconclusive,
-}
+        Condition::Expression { expression, .. } => {
+            evaluate_expression_effect(expression, &genesis.readings_for_policy(index, &closed.readings))
+        }
+        Condition::Threshold { side, leave, .. } => {
+            let baseline_end = baseline.last().map(|last| last.window.end_time(window_length));
+            let Some(value) = value_sampled_after(reading, baseline_end) else {
+                return PlanEffect::Inconclusive;
+            };
+            let now = IndicatorObservation { window: closed.window, value };
+            evaluate_threshold_effect(*side, *leave, now, baseline)
+        }
+        Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals } => {
+            evaluate_silence_effect(reading, closed.window.end_time(window_length), *after_milli_intervals)
+        }
+        // These have no fixed bound to return to. Only a later run can end a series of failures, a conservation
+        // check has no action, added workers are judged by their gain (FOLD-E12), and a detector's baseline adapts.
+        Condition::Failing(_)
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
+        | Condition::Detection { .. } => PlanEffect::Inconclusive,
+    }
 }
 
 /// Returns the reading's value, unless it is only held from a sample that is no newer than `baseline_end`. Such

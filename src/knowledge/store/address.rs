@@ -188,7 +188,7 @@ fn split_query(query: &str) -> Result<(Parameters, Vec<&str>), ConnectError> {
     Ok((parameters, for_sqlx))
 }
 
-/// Applies the environment variables that libpq reads and sqlx does not. `address` is the URL without its query.
+/// Applies libpq's fallbacks for `sslmode` and the user. `address` is the URL without its query.
 fn apply_environment(
     mut options: PgConnectOptions,
     address: &str,
