@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: Replica, relay, agent and watcher of quorate, a Byzantine fault-tolerant control loop for workflow engines
+description: Watcher, replica, relay and agent of quorate, which pages for broken pipelines and applies signed fixes
 type: application
 version: 0.3.0
 appVersion: 0.3.0
