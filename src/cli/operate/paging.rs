@@ -155,8 +155,7 @@ pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Res
         &TestPageRequest {},
         |TestPageResponse { destinations }| {
             if destinations.is_empty() {
-                let error =
-                    "it has no destination; add a [[destination]] to its configuration file (docs/paging.md)";
+                let error = "it has no destination; add a [[destination]] to its configuration file (docs/watch.md#add-a-destination)";
                 return vec![ResultLine {
                     error: Some(error.to_owned()),
                     skipped: true,
