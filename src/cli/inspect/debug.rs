@@ -107,7 +107,7 @@ async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Re
     fs::create_dir(&directory).map_err(|error| file_failure(&directory, error))?;
     let mut written = BundleWrittenEvent { folder: directory.clone(), files: 0, missing: Vec::new() };
     let mut add_file = |name: String, bytes: &[u8]| {
-        let path = directory.join(name);
+        let path = find_unused_path(&directory, &name);
         written.files += 1;
         fs::write(&path, bytes).map_err(|error| file_failure(&path, error))
     };
@@ -132,6 +132,17 @@ async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Re
     written.missing = missing;
     output.event(&written)?;
     Ok(if written.missing.is_empty() { ExitCode::Done } else { ExitCode::Degraded })
+}
+
+/// Returns the path for a new file in `directory`. If `name` is taken, it gets a number, as in `2-quorate.log`.
+fn find_unused_path(directory: &Path, name: &str) -> PathBuf {
+    let mut path = directory.join(name);
+    let mut number = 1;
+    while path.exists() {
+        number += 1;
+        path = directory.join(format!("{number}-{name}"));
+    }
+    path
 }
 
 fn read_tail(path: &Path) -> std::io::Result<String> {
@@ -160,7 +171,17 @@ fn redact_urls(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::redact_urls;
+    use super::{find_unused_path, redact_urls};
+
+    #[test]
+    fn files_with_the_same_name_are_numbered() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        for expected in ["quorate.log", "2-quorate.log", "3-quorate.log"] {
+            let path = find_unused_path(directory.path(), "quorate.log");
+            assert_eq!(path, directory.path().join(expected));
+            std::fs::write(path, "").expect("the directory is writable");
+        }
+    }
 
     #[test]
     fn urls_with_user_information_or_a_query_string_are_redacted() {
