@@ -299,9 +299,8 @@ impl HistoryReader {
             ("until", Some(period.end.as_millis().to_string())),
         ];
         let mut errors = Vec::new();
-        let mut attempts = 0;
         while let Some(replica) = self.replicas.last() {
-            let error = match self.fetch_with_retries(replica, &query, &mut attempts).await {
+            let error = match self.fetch_with_retries(replica, &query).await {
                 Ok(body) => match serde_json::from_slice(&body) {
                     Ok(page) => return Ok(page),
                     Err(error) => format!("{}: the response is malformed: {error}", replica.url()),
@@ -316,18 +315,18 @@ impl HistoryReader {
     }
 
     /// Requests a page from one replica, and returns the body. Once a page has been served, an error most likely
-    /// means a busy database, so the request is retried. `attempts` counts this page's requests to all replicas.
+    /// means a busy database, so the request is retried.
     async fn fetch_with_retries(
         &self,
         replica: &ReplicaClient,
         query: &[(&str, Option<String>)],
-        attempts: &mut u32,
     ) -> Result<Vec<u8>, NoAnswer> {
         let has_read_a_page = self.stored.is_some();
+        let mut attempts = 0;
         loop {
-            *attempts += 1;
+            attempts += 1;
             let response = fetch_raw_page(replica, "/v1/windows", query).await;
-            let should_retry = response.is_err() && has_read_a_page && *attempts < MAX_ATTEMPTS;
+            let should_retry = response.is_err() && has_read_a_page && attempts < MAX_ATTEMPTS;
             if !should_retry {
                 return response;
             }
@@ -356,5 +355,22 @@ fn to_attribute_value(value: Value) -> AttributeValue {
         (None, Value::String(text)) => AttributeValue::Text(text),
         (None, Value::Bool(truth)) => AttributeValue::Bool(truth),
         (None, other) => AttributeValue::Other(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_runtime::http::client::HttpClient;
+
+    #[tokio::test]
+    async fn each_replica_gets_all_attempts() {
+        // The client refuses these addresses at once, so only the backoff takes time.
+        let replicas = ["ftp://r0", "ftp://r1"].map(|url| ReplicaClient::new(HttpClient::new(), url));
+        let mut reader = HistoryReader::new(replicas.into_iter(), &[], Millis::from_secs(10));
+        reader.stored = Some((UnixMillis::ZERO, UnixMillis::ZERO));
+        let started = tokio::time::Instant::now();
+        assert!(matches!(reader.fetch_end_of_history().await, Err(HistoryError::Unavailable(_))));
+        assert!(started.elapsed() >= 2 * (MAX_ATTEMPTS - 1) * RETRY_BACKOFF);
     }
 }
