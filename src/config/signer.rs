@@ -116,6 +116,9 @@ impl Signer {
         // A signer file is TOML with a public key and the command that signs for it.
         let is_signer_file = first_line.contains('=') || first_line.starts_with('[');
         if is_signer_file {
+            if metadata.as_ref().is_some_and(|metadata| metadata.len() > MAX_FILE_BYTES) {
+                return Err(failed("the signer file is larger than 16 KiB".to_owned()));
+            }
             if metadata.is_some_and(|metadata| metadata.mode() & WORLD_WRITABLE != 0) {
                 let why = "any user can change this signer's command; run `chmod o-w` on the file";
                 return Err(failed(why.to_owned()));
@@ -197,5 +200,20 @@ fn pem_refusal(text: &str, first_line: &str) -> Option<&'static str> {
         Some("this is a public key, which cannot sign; where one is enough, end its name in .pub")
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Signer;
+
+    #[test]
+    fn an_oversized_signer_file_is_rejected() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("signer.toml");
+        let text = format!("command = ['sign']\n{}", "#".repeat(16 * 1024));
+        std::fs::write(&file, text).expect("the directory is writable");
+        let error = Signer::open(&file).expect_err("the file is too large").to_string();
+        assert!(error.ends_with("larger than 16 KiB"), "{error}");
     }
 }

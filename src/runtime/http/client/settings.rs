@@ -79,8 +79,14 @@ impl Credentials {
     /// Reads a token file, skipping blank lines and `#` comments. Fails if it holds no token.
     pub(super) fn read(path: &Path) -> Result<Self, ClientSettingsError> {
         let unreadable = |error| ClientSettingsError::Unreadable { path: path.to_owned(), error };
-        let text =
-            crate::text_file::read_from(open_secret(path)?.take(MAX_TOKEN_FILE_BYTES)).map_err(unreadable)?;
+        // Reading one byte more than the limit shows whether the file exceeds it.
+        let mut file = open_secret(path)?.take(MAX_TOKEN_FILE_BYTES + 1);
+        let text = crate::text_file::read_from(&mut file);
+        if file.limit() == 0 {
+            let error = io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 64 KiB");
+            return Err(unreadable(error));
+        }
+        let text = text.map_err(unreadable)?;
         let mut credentials = Self::default();
         for (number, line) in text.lines().enumerate() {
             if !line.trim().is_empty() && !line.starts_with('#') {
@@ -207,6 +213,15 @@ mod tests {
         }
         let missing = Credentials::read(&PathBuf::from("/nowhere/token"));
         assert!(matches!(missing, Err(ClientSettingsError::Secret(SecretFileError::Unreadable { .. }))));
+    }
+
+    #[test]
+    fn an_oversized_token_file_is_rejected() {
+        let (_directory, path) = write_token_file(&"a".repeat(64 * 1024), 0o600);
+        Credentials::read(&path).expect("the file is within the limit");
+        let (_directory, path) = write_token_file(&"a".repeat(64 * 1024 + 1), 0o600);
+        let error = Credentials::read(&path).expect_err("the file is too large");
+        assert!(crate::causes::error_chain(&error).ends_with("larger than 64 KiB"), "{error:?}");
     }
 
     #[test]
