@@ -106,7 +106,7 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     let refused = |why: String| DecodeError::Compression { encoding: "deflate", why };
     let has_zlib_header = true;
     let mut stream = Decompress::new(has_zlib_header);
-    let mut plain = Vec::with_capacity((body.len() * EXPECTED_EXPANSION).clamp(MIN_BUFFER_BYTES, most));
+    let mut plain = Vec::with_capacity((body.len() * EXPECTED_EXPANSION).min(most).max(MIN_BUFFER_BYTES));
     loop {
         let consumed = usize::try_from(stream.total_in()).map_or(body.len(), |read| read.min(body.len()));
         let before = (stream.total_in(), stream.total_out());
@@ -130,6 +130,23 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
                     return Err(refused("the stream is truncated".to_owned()));
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{inflate, too_large_error};
+    use std::io::Write as _;
+
+    #[test]
+    fn a_limit_below_the_smallest_buffer_is_enforced() {
+        let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(b"body").expect("memory can be written");
+        let body = encoder.finish().expect("memory can be written");
+        assert_eq!(inflate(&body, 4), Ok(b"body".to_vec()));
+        for limit in [0, 3] {
+            assert_eq!(inflate(&body, limit), Err(too_large_error(limit)));
         }
     }
 }
