@@ -54,7 +54,7 @@ pub(super) fn check_controls(
         max_step,
         up: DirectionLimits {
             way: if then.max.is_some() { DirectionState::Paused } else { direction_state(then.up.as_ref()) },
-            slots_per_hour: check_plans_per_hour(then.up_per_hour.as_ref(), source)?,
+            slots_per_hour: check_slots_per_hour(then.up_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.up_after_down.as_ref(), source)?,
             dead_band: dead_band_or_default(&then.up_dead_band)?,
         },
@@ -64,7 +64,7 @@ pub(super) fn check_controls(
             } else {
                 direction_state(then.down.as_ref())
             },
-            slots_per_hour: check_plans_per_hour(then.down_per_hour.as_ref(), source)?,
+            slots_per_hour: check_slots_per_hour(then.down_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.down_after_up.as_ref(), source)?,
             dead_band: dead_band_or_default(&then.down_dead_band)?,
         },
@@ -144,6 +144,20 @@ fn check_plans_per_hour(
     if *given.get_ref() == 0 {
         let message = "a limit on plans per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` \
                  or `up = false`";
+        return Err(source.error(given.span(), message));
+    }
+    Ok(Some(*given.get_ref()))
+}
+
+/// Returns the value of `up_per_hour` or `down_per_hour`, which must not be 0.
+fn check_slots_per_hour(
+    given: Option<&Spanned<u32>>,
+    source: ConfigText<'_>,
+) -> Result<Option<u32>, ConfigError> {
+    let Some(given) = given else { return Ok(None) };
+    if *given.get_ref() == 0 {
+        let message = "a limit on the change per hour must be at least 1; to disable a direction, set \
+                       `up = false` or `down = false`";
         return Err(source.error(given.span(), message));
     }
     Ok(Some(*given.get_ref()))

@@ -670,7 +670,8 @@ fn invalid_action_settings_are_rejected_with_their_line_number() {
             "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)",
         ),
         (then, ", plans_per_hour = 0", "a limit on plans per hour must be at least 1"),
-        (then, ", up_per_hour = 0", "a limit on plans per hour must be at least 1"),
+        (then, ", up_per_hour = 0", "a limit on the change per hour must be at least 1"),
+        (then, ", down_per_hour = 0", "a limit on the change per hour must be at least 1"),
         (then, ", up_after_down = \"2h\"", "at most 1h, because the plan history covers only that long"),
         (then, ", if_worse = \"shrug\"", "rollback"),
     ];
