@@ -193,22 +193,8 @@ fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, E
         );
         return Err(ExpressionParseError::new(MAX_SOURCE_BYTES, why));
     }
-    // The parser is recursive. Limit the nesting and give it a large stack, so that no input overflows it. A
-    // conditional has no closing token, so each `?` counts for the rest of the text.
-    let mut depth = 0_usize;
-    for (at, byte) in text.bytes().enumerate() {
-        match byte {
-            b'(' | b'[' | b'{' | b'?' => depth += 1,
-            b')' | b']' | b'}' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth > MAX_NESTING {
-            return Err(ExpressionParseError::new(
-                at,
-                format!("parentheses and conditionals can nest at most {MAX_NESTING} deep"),
-            ));
-        }
-    }
+    // The parser is recursive. Limit the nesting and give it a large stack, so that no input overflows it.
+    check_nesting(text)?;
     std::thread::scope(|scope| {
         let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
         let parser = parser.spawn_scoped(scope, || parse(text, known));
@@ -217,6 +203,31 @@ fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, E
         })?;
         parser.join().unwrap_or_else(|_| Err(ExpressionParseError::new(0, "the expression parser panicked")))
     })
+}
+
+/// Fails if brackets and conditionals nest deeper than [`MAX_NESTING`]. A conditional has no closing token, so it
+/// ends with the brackets or the argument that contain it.
+fn check_nesting(text: &str) -> Result<(), ExpressionParseError> {
+    let mut depth = 0_usize;
+    // The depth just inside each bracket that is still open.
+    let mut bracket_depths = Vec::new();
+    for (at, byte) in text.bytes().enumerate() {
+        match byte {
+            b'(' | b'[' | b'{' => {
+                depth += 1;
+                bracket_depths.push(depth);
+            }
+            b'?' => depth += 1,
+            b',' => depth = bracket_depths.last().copied().unwrap_or(depth),
+            b')' | b']' | b'}' => depth = bracket_depths.pop().unwrap_or(depth).saturating_sub(1),
+            _ => {}
+        }
+        if depth > MAX_NESTING {
+            let why = format!("parentheses and conditionals can nest at most {MAX_NESTING} deep");
+            return Err(ExpressionParseError::new(at, why));
+        }
+    }
+    Ok(())
 }
 
 /// Parses a CEL expression and lowers it to evaluation steps. `known` lists the valid input names. Of several

@@ -85,6 +85,17 @@ fn errors_are_reported_at_their_byte_offset() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
+#[test]
+fn only_nested_conditionals_count_towards_the_depth() {
+    let sum = ["(done > 1 ? 1 : 0)"; 17].join(" + ");
+    let arguments = ["done > 1 ? 1 : 0"; 17].join(", ");
+    for text in [format!("{sum} > backlog"), format!("max({arguments}) > backlog")] {
+        canonical_text(&text).expect("the conditionals are side by side");
+    }
+    let chain = format!("({}0) > backlog", "done > 1 ? 1 : ".repeat(16));
+    assert!(canonical_text(&chain).is_err_and(|error| error.why.contains("nest at most 16 deep")));
+}
+
 /// Parses expressions of the maximum length, including every kind of nesting that needs no parentheses.
 #[test]
 fn deeply_nested_expressions_do_not_overflow_the_parser_stack() {
