@@ -336,7 +336,7 @@ fn describe_value(value: Interval) -> String {
         let text = amount.to_string();
         // Two decimals are enough, unless they would hide a small value.
         match text.split_once('.') {
-            Some((whole, fraction)) if whole != "0" && fraction.len() > 2 => {
+            Some((whole, fraction)) if !matches!(whole, "0" | "-0") && fraction.len() > 2 => {
                 format!("{whole}.{}", &fraction[..2])
             }
             Some(_) | None => text,
@@ -353,4 +353,17 @@ fn describe_value(value: Interval) -> String {
 
 fn words(name: &str) -> String {
     name.replace(['-', '_', '.'], " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Interval, describe_value};
+
+    #[test]
+    fn a_small_value_keeps_its_decimals_whatever_its_sign() {
+        for (text, expected) in [("0.001", "0.001"), ("-0.001", "-0.001"), ("-1.234", "-1.23")] {
+            let value = text.parse().expect("it is a number");
+            assert_eq!(describe_value(Interval { low: value, median: value, high: value }), expected);
+        }
+    }
 }
