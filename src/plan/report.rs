@@ -478,7 +478,8 @@ impl fmt::Display for HoldReason {
                 write!(
                     f,
                     "waiting until the effect of the target's last plan is evaluated, in the first \
-                         window that ends at or after {by}"
+                         window that ends at or after {}",
+                    Utc(*by)
                 )
             }
             Self::FellBack { until } => {

@@ -256,3 +256,9 @@ fn a_policy_can_opt_out_of_rollbacks_and_a_retry_is_never_rolled_back() {
     mark_plan_as_failed(state, before)(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);
 }
+
+#[test]
+fn the_time_of_a_pending_evaluation_is_shown_as_a_date() {
+    let text = HoldReason::Judging { by: UnixMillis::new(1_000) }.to_string();
+    assert!(text.ends_with("at or after 1970-01-01 00:00:01.000 UTC"), "{text}");
+}
