@@ -392,7 +392,7 @@ impl ReplicaSender {
             } else {
                 "see the replica's log"
             };
-            let replica = self.parts.replica_index;
+            let replica = &self.parts.replica.name;
             let client = &body.kept.speaker;
             let so_far = self.refused;
             tracing::warn!(target: LOG_TARGET, replica, ?client, %status, so_far, "a replica refused a request, which is dropped; {hint}");
