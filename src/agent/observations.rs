@@ -82,10 +82,15 @@ impl Observations {
         }
     }
 
-    /// Stops reporting a target's error, unless it concerns the plan `failed`.
-    pub(crate) fn forget_error(&self, target: &TargetId, failed: Option<CycleNumber>) {
+    /// Stops reporting a target's error.
+    pub(crate) fn forget_error(&self, target: &TargetId) {
+        self.lock().errors.remove(target);
+    }
+
+    /// Stops reporting a target's error, unless it concerns the plan with the sequence number `seq`.
+    pub(crate) fn forget_error_of_other_plan(&self, target: &TargetId, seq: CycleNumber) {
         let errors = &mut self.lock().errors;
-        if errors.get(target).is_some_and(|(_, error)| Some(error.seq) != failed) {
+        if errors.get(target).is_some_and(|(_, error)| error.seq != seq) {
             errors.remove(target);
         }
     }

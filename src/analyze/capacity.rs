@@ -203,7 +203,8 @@ impl CapacityDetector {
         let arrivals = new_sample_bounds(moment.rules, arrivals)?;
         self.learn_job_duration(moment.rules, workload, is_partial);
 
-        let had_rate = self.state.rate.is_some();
+        // A partial count of arrivals is blended into an existing rate, which may then be too low.
+        let may_understate_rate = is_partial && self.state.rate.is_some();
         if is_partial {
             self.drop_stale_rate_if_idle(arrivals, workload.backlog);
         }
@@ -213,16 +214,17 @@ impl CapacityDetector {
             .backlog
             .value()
             .and_then(|backlog| self.slots_needed(moment.rules, interval_bounds(moment.rules, backlog)));
-        let upper_bound = match wanted {
-            // A partial count affects the rate even if this window produces no recommendation.
-            None if is_partial && had_rate => MAX_SLOTS,
-            None => return None,
-            // ANA-C10: a load that may be higher than the readings show has no upper bound.
-            Some(_) if is_partial => MAX_SLOTS,
-            Some([_, _, high]) => high,
+        let Some([low, median, high]) = wanted else {
+            if may_understate_rate {
+                // Later windows use that rate, so keep them from removing slots.
+                self.record_upper_bound(moment.window_end(), MAX_SLOTS);
+            }
+            return None;
         };
+        // ANA-C10: a load that may be higher than the readings show has no upper bound.
+        let upper_bound = if is_partial { MAX_SLOTS } else { high };
         let highest_recent_bound = self.record_upper_bound(moment.window_end(), upper_bound);
-        wanted.map(|[low, median, _]| [low, median, highest_recent_bound])
+        Some([low, median, highest_recent_bound])
     }
 
     /// Returns whether the load may be higher than the readings show, because samples are missing in this
@@ -233,7 +235,8 @@ impl CapacityDetector {
         arrivals: IndicatorReading,
         workload: WorkloadReadings,
     ) -> bool {
-        if !moment.rules.partial_values_are_bounds() {
+        let allows_for_missing_samples = moment.rules.partial_values_are_bounds();
+        if !allows_for_missing_samples {
             return false;
         }
         let readings = [arrivals, workload.work, workload.completions, workload.backlog];

@@ -74,22 +74,17 @@ impl ThresholdDetector {
         value: Interval,
         reading: IndicatorReading,
     ) -> Option<DetectedSymptom> {
-        let before = self.active;
-        // ANA-T6: from rules 4 on, the `leave` bound applies only after the hold time.
-        let uses_leave_bound =
-            before.is_some_and(|symptom| symptom.is_past_hold || !moment.rules.holds_at_the_threshold());
+        let uses_leave_bound = self.uses_leave_bound(moment);
         let shows = |point| self.shows_symptom(uses_leave_bound, point);
         let points = [value.low, value.median, value.high].map(shows);
         let [low_shows, median_shows, high_shows] = points;
         // ANA-T5: from rules 3 on, a range that lies on both sides of the threshold decides nothing.
-        let straddles_threshold = low_shows != high_shows;
-        if straddles_threshold && moment.rules.symptoms_follow_the_whole_interval() {
-            let is_hold_running = before.is_some_and(|symptom| !symptom.is_past_hold);
-            if is_hold_running && moment.awaits_sample(reading) {
-                return None; // ANA-T7: the next sample decides, so the hold time keeps running.
-            }
-            return self.observe_undecided(moment, value);
+        let is_undecided = low_shows != high_shows && moment.rules.symptoms_follow_the_whole_interval();
+        if is_undecided {
+            return self.observe_undecided(moment, value, reading);
         }
+
+        let before = self.active;
         let measured = moment.last_measured_at(reading);
         let extended = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1: the state follows the median, which a faulty replica cannot move out of the honest range.
@@ -106,14 +101,33 @@ impl ThresholdDetector {
             symptom,
             since: extended.since,
             observed: Some(value),
+            // From rules 4 on, the window that completes a hold time tests the value against `enter`, but
+            // reports `leave`. Findings are signed and released rules are frozen, so this must stay.
             against: if before.is_some() { self.leave } else { self.enter },
         })
+    }
+
+    /// Returns whether a value only has to stay past `leave`, instead of reaching `enter`, to show the symptom.
+    fn uses_leave_bound(&self, moment: WindowContext) -> bool {
+        let Some(symptom) = self.active else { return false };
+        // ANA-T6: from rules 4 on, `leave` applies only after the hold time. Earlier rules apply it at once.
+        let applies_during_hold = !moment.rules.holds_at_the_threshold();
+        symptom.is_past_hold || applies_during_hold
     }
 
     /// Handles a reading whose range of possible values lies on both sides of the threshold. Such a reading
     /// neither starts nor ends the symptom (ANA-T5). Returns a `Disputed` finding if the symptom is active or
     /// may be starting.
-    fn observe_undecided(&mut self, moment: WindowContext, value: Interval) -> Option<DetectedSymptom> {
+    fn observe_undecided(
+        &mut self,
+        moment: WindowContext,
+        value: Interval,
+        reading: IndicatorReading,
+    ) -> Option<DetectedSymptom> {
+        let is_hold_running = self.active.is_some_and(|symptom| !symptom.is_past_hold);
+        if is_hold_running && moment.awaits_sample(reading) {
+            return None; // ANA-T7: the next sample decides, so the hold time keeps running.
+        }
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
         let may_start_at_once =

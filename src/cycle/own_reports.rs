@@ -93,7 +93,8 @@ impl Cycle {
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
     let rules = genesis.rules;
     let named_sources = genesis.named_sources();
-    if rules.partial_values_are_bounds() {
+    let lists_losses_as_unconfirmed = rules.partial_values_are_bounds();
+    if lists_losses_as_unconfirmed {
         return encode_as_unconfirmed(unseen, &named_sources, rules);
     }
     if unseen.anything {

@@ -165,21 +165,24 @@ fn is_too_wide_for_threshold(
     value: Interval,
 ) -> bool {
     let is_sum_over_period = policy.over.is_some();
-    if side == ThresholdSide::Below {
-        if is_sum_over_period && value.low > threshold {
-            return false; // Even the lowest possible sum is above the threshold, so the symptom is ruled out.
-        }
-        let is_quantile = policy.indicator.statistic.quantile().is_some();
-        let is_only_lower_bound = value.is_unbounded() && !value.is_unbounded_below() && !is_quantile;
-        if is_only_lower_bound {
-            return true; // A lower bound can never prove that the value is below a threshold.
-        }
+    // After one loss, a sum has no upper bound for its whole period. It still counts all new events, so that
+    // alone does not make it too wide.
+    let is_sum_after_loss = is_sum_over_period && value.is_unbounded();
+    let lies_on_both_sides = !is_sum_after_loss && straddles_threshold(policy, value);
+    match side {
+        ThresholdSide::Above => lies_on_both_sides,
+        // Even the lowest possible sum is above the threshold, which rules the symptom out.
+        ThresholdSide::Below if is_sum_over_period && value.low > threshold => false,
+        // Otherwise a lower bound is too wide as well, because it cannot prove that a value is low.
+        ThresholdSide::Below => lies_on_both_sides || has_lost_upper_bound(policy, value),
     }
-    if is_sum_over_period && value.is_unbounded() {
-        // After one loss, a sum is only a lower bound for its whole period, but it still includes all new events.
-        return false;
-    }
-    straddles_threshold(policy, value)
+}
+
+/// Returns whether lost samples have left the range with only a lower bound. A quantile does not count,
+/// because a histogram's last bucket has no upper bound even if no samples were lost.
+fn has_lost_upper_bound(policy: &Policy, value: Interval) -> bool {
+    let is_quantile = policy.indicator.statistic.quantile().is_some();
+    value.is_unbounded() && !value.is_unbounded_below() && !is_quantile
 }
 
 /// Returns whether some values in the range meet the policy's threshold and others do not.

@@ -336,7 +336,8 @@ fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisErr
         return Ok(()); // Strictly sorted names are also unique.
     };
     let names: BTreeSet<&TargetId> = targets.iter().map(|target| &target.id).collect();
-    if rules.reconfigures_within_an_epoch() && names.len() == targets.len() {
+    let allows_unsorted = rules.reconfigures_within_an_epoch();
+    if allows_unsorted && names.len() == targets.len() {
         return Ok(());
     }
     Err(GenesisError::TargetOrder { earlier: earlier.id.clone(), later: later.id.clone() })

@@ -239,6 +239,7 @@ impl Policy {
         let pauses = |action: &PolicyAction| {
             action.change == ActionKind::Pause && action.controls.if_worse != IfWorse::Resume
         };
+        // Rules 1 to 3 do not treat such a pause differently from other plans.
         rules.caps_pauses() && self.action.as_ref().is_some_and(pauses)
     }
 
@@ -260,6 +261,7 @@ impl Policy {
     }
 
     /// Returns whether the policy pauses until a resume, or resumes. Neither is meant to end its condition (FOLD-E14).
+    /// Always false under rules 1 to 3, which evaluate both like any other plan.
     #[doc(hidden)]
     #[must_use]
     pub fn switches_without_evaluation(&self, rules: Rules) -> bool {

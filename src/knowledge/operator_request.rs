@@ -432,6 +432,7 @@ impl VerifiedOperatorRequest {
         };
 
         // The envelope may merely be too large, so parse it again with the higher limit.
+        // Rules 1 have no higher limit, because they have no requests that change targets.
         if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)

@@ -57,18 +57,19 @@ pub struct EventInbox {
 }
 
 impl EventInbox {
-    /// Copies two things from the hazard tracker: its rules version, and the runs that may still send late
-    /// events (LIVE-6).
+    /// Rebuilds the list of runs whose late events are still accepted (LIVE-6): the runs of the buffered events,
+    /// and the tracker's current runs.
     pub fn sync_with_tracker(&mut self, tracker: &Tracker) {
-        self.current_runs = tracker.uses_rules_3().then(|| {
-            let mut current = run_start_times(self.events.iter());
-            current.extend(
-                tracker
-                    .current_runs()
-                    .map(|run| (run.name.key, run.start_time().unwrap_or(UnixMillis::ZERO))),
-            );
-            current
-        });
+        if !tracker.uses_rules_3() {
+            self.current_runs = None; // Rules 2 accept no late events.
+            return;
+        }
+        let mut start_times = run_start_times(self.events.iter());
+        for run in tracker.current_runs() {
+            // If the start is unknown, none of the run's events is too early.
+            start_times.insert(run.name.key, run.start_time().unwrap_or(UnixMillis::ZERO));
+        }
+        self.current_runs = Some(start_times);
     }
 
     /// Returns the events remembered for duplicate detection. They are saved separately, because the inbox's

@@ -270,7 +270,8 @@ impl Tracker {
             self.add(event, &mut window);
         }
         self.runs.infer_from_related_runs();
-        if self.uses_rules_3() {
+        let has_statement_runs = self.uses_rules_3();
+        if has_statement_runs {
             self.apply_sql_statements(since, &mut window);
         }
 
@@ -395,6 +396,7 @@ impl Tracker {
         let is_heartbeat =
             phase == RunPhase::Running && known_run.is_some_and(|run| run.end_time_and_outcome().is_none());
         let may_reveal_overlap = self.runs.add(event);
+        // From rules 3 on, every other event but a heartbeat also counts as an update of its run.
         if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
             window.updated_runs.insert(key);
         }

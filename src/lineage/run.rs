@@ -237,7 +237,8 @@ impl Runs {
     pub(crate) fn add(&mut self, event: LineageEvent) -> bool {
         let at = event.timestamp();
         let EventContent::Run(phase, facts) = event.content else { return false };
-        if self.uses_rules_3() {
+        let follows_symlinks = self.uses_rules_3();
+        if follows_symlinks {
             self.context_mut().history.links.add(&facts.mentions, at);
         }
         let run = self.0.entry(event.run.key).or_insert_with(|| LineageRun {

@@ -167,23 +167,30 @@ impl Block {
     fn limit_pool(&self) -> Option<(String, i64)> {
         let mut pattern = self.table("pattern")?.clone();
         let pool = pattern.get_mut("pool")?.as_table_mut()?;
+        // The old starter's formula becomes the remedies' step. The caller refuses any other formula.
         let step = pool.get("max_step").and_then(Value::as_integer).unwrap_or(FULL_STEP);
         // A limit is a number or a quoted formula, in which `initial` is the pool's initial size.
         let formula = |limit: &Value| limit.to_string().trim_matches('"').to_owned();
         let max = formula(pool.get("max")?);
-        // `initial * initial` caps only the smallest pools: one slot stays one.
+        // A pool of one slot is a lock, so it must not grow. `initial * initial` is 1 for it, and rises fast.
         pool.insert("max".to_owned(), format!("min({max}, initial * initial)").into());
         pool.insert("max_step".to_owned(), step.into());
         let min = formula(pool.get("min")?);
+        // A remedy only adds temporary capacity, so the team's own size is the minimum.
         if min != "initial" {
             pool.insert("min".to_owned(), format!("max({min}, initial)").into());
         }
 
-        // Rewriting the table loses its comments, so they are collected above it.
+        Some((self.format_pattern(&pattern), step))
+    }
+
+    /// Returns the text of `pattern`, to replace this block. A parsed table has no comments, so those of the
+    /// block are collected above it.
+    fn format_pattern(&self, pattern: &Table) -> String {
         let commented_lines = self.text.lines().filter_map(|line| line.split_once('#'));
         let comments = Vec::from_iter(commented_lines.map(|(_, comment)| format!("#{comment}\n"))).concat();
         let lines = pattern.iter().map(|(key, value)| format!("{key} = {value}\n"));
-        Some((format!("\n{comments}[[pattern]]\n{}", Vec::from_iter(lines).concat()), step))
+        format!("\n{comments}[[pattern]]\n{}", Vec::from_iter(lines).concat())
     }
 }
 

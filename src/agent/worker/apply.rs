@@ -305,7 +305,8 @@ impl<A: Actuator> TargetWorker<A> {
         .await
     }
 
-    /// Saves the plan's progress, puts its signed receipt in the outbox, and releases the engine permit.
+    /// Ends the work on a plan: releases the engine permit, updates what the agent reports about the target,
+    /// and saves the plan's progress and signed receipt. Emits an event if the outbox drops an older receipt.
     pub(super) async fn finish_plan_with_progress(
         &mut self,
         plan: Certified<Plan>,
@@ -321,10 +322,13 @@ impl<A: Actuator> TargetWorker<A> {
         self.next_routine_read = Some(Instant::now() + Duration::from_millis(interval.as_millis()));
         // The receipt has the new state, so the state report only shows that the target has an agent.
         self.report_observed_state(TargetReadResult::Served, self.changed_at);
-        // Keep reporting an engine error only if it explains why this plan failed.
-        let is_applied = matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
-        let failed_plan = if is_applied { None } else { Some(plan.document().seq) };
-        self.context.observations.forget_error(&self.trust.target, failed_plan);
+        let observations = &self.context.observations;
+        if matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {}) {
+            observations.forget_error(&self.trust.target);
+        } else {
+            // An engine error about this plan explains why it failed, so that one is still reported.
+            observations.forget_error_of_other_plan(&self.trust.target, plan.document().seq);
+        }
 
         let details = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();

@@ -54,7 +54,7 @@ impl<A: Actuator> TargetWorker<A> {
             self.permit = None;
             if self.should_exit {
                 self.context.observations.forget(&self.trust.target);
-                self.context.observations.forget_error(&self.trust.target, None);
+                self.context.observations.forget_error(&self.trust.target);
                 return Ok(self.trust.target);
             }
             // Replicas refuse receipts for a removed target.

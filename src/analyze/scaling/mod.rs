@@ -93,7 +93,7 @@ struct ScalerState {
     learner: Learner,
     is_braked: bool,
     newest: Option<Recommendation>,
-    /// The verdict of the newest window.
+    /// Whether added workers raised the throughput. It is `None` unless the newest window gave a verdict.
     verdict: Option<bool>,
 }
 
@@ -287,11 +287,15 @@ impl Scaler {
         Some(self.limit_and_report(moment, recommendation, assumed))
     }
 
-    /// Measures the pool's throughput in one window, and stores the verdict on added workers if there is one.
+    /// Measures the pool's throughput in one window, and records whether it shows that added workers helped.
     fn learn_throughput(&mut self, samples: Option<Samples>, workload: WorkloadReadings, assumed: Assumed) {
-        let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return };
-        let new_verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
-        *verdict = new_verdict.map(|verdict| verdict == Verdict::Helped);
+        let ScalerState { pool: Some(pool), learner, verdict: workers_helped, .. } = &mut self.state else {
+            return;
+        };
+        let verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
+        // A verdict is reported only in its own window, so a window without one clears the previous verdict.
+        *workers_helped = verdict.map(|verdict| verdict == Verdict::Helped);
+
         let is_incomplete = |reading: IndicatorReading| {
             has_lost_samples(reading) || reading.value().is_some_and(Interval::is_unbounded)
         };
@@ -396,6 +400,7 @@ impl Scaler {
             pace: None,
         };
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
+        // Rules 1 to 3 treat them as current.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
         learn_demand(moment, &mut controller.demand, checks.as_deref_mut(), samples, readings, &mut setting);
 
@@ -501,6 +506,7 @@ fn learn_demand(
     // The work of jobs that are not counted would only inflate the duration.
     let finished = if is_count_frozen { None } else { samples.finished };
     // A backlog that may be empty does not show that the workers are busy.
+    // Before rules 4, such a backlog still counts as waiting jobs.
     let may_be_empty =
         rules.checks_goals() && backlog.value().is_some_and(|waiting| waiting.low <= Quantity::ZERO);
     let waiting = if may_be_empty { 0.0 } else { samples.backlog };
@@ -519,7 +525,8 @@ fn learn_demand(
     let workload = WorkloadReadings { work, completions, backlog };
     setting.pace = checks.map(|checks| checks.observe(samples, workload, demand, *setting));
 
-    if rules.tracks_senders() {
+    let corrects_job_estimate = rules.tracks_senders();
+    if corrects_job_estimate {
         drop_disproven_job_estimate(demand, samples, arrivals, completions);
     }
 }

@@ -6,8 +6,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 use super::{
-    NotReady, NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus, StatusSnapshot,
-    StopStatus, TargetStatus, VitalKind,
+    DataGapStatus, NotReady, NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus,
+    StatusSnapshot, StopStatus, TargetStatus, VitalKind,
 };
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
@@ -373,24 +373,27 @@ fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
 /// Returns a fault if a source's data has a gap, or a relay that forwards it is down. Points that were
 /// rejected without causing a gap are no fault, because they belong to series that no policy reads.
 fn source_loss_fault(row: &SourceStatus) -> Option<Fault> {
-    let SourceStatus { source: Some(source), unknown: gap, unheard: is_relay_down, over_quota, .. } = row
-    else {
-        return None; // This row combines the sources that are not tracked individually.
+    // The row without a source combines those that are not tracked individually.
+    let source = row.source.as_ref()?;
+    let subject = || Subject::Source(source.to_string());
+    let is_relay_down = row.unheard;
+    let loss = match &row.unknown {
+        Some(gap) => data_gap_fault(subject(), gap),
+        // A replica of an earlier release reports only that a relay is down, without the gap.
+        None if is_relay_down => {
+            Fault::new(ProblemKind::SourceLoss, subject(), "a relay that forwards it is down or lagging")
+        }
+        None => return None,
     };
-    let gap = gap.as_ref();
-    if gap.is_none() && !is_relay_down {
-        return None;
-    }
-    // A replica of an earlier release reports no cause.
-    let cause = gap.map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
-    let subject = Subject::Source(source.to_string());
-    let mut loss = Fault::new(ProblemKind::SourceLoss, subject, cause).since(gap.map(|gap| gap.since_ms));
-    if let Some(relay) = gap.and_then(|gap| gap.relay.as_ref()) {
-        let relay = relay.escape_debug();
-        loss = loss
-            .next(format!("start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"));
-    }
-    Some(loss.details(over_quota.map(|over| format!("source {source} {over}"))))
+    Some(loss.details(row.over_quota.map(|excess| format!("source {source} {excess}"))))
+}
+
+/// Returns the fault for a gap in a source's data, with the next step if a relay causes it.
+fn data_gap_fault(subject: Subject, gap: &DataGapStatus) -> Fault {
+    let fault = Fault::new(ProblemKind::SourceLoss, subject, &gap.detail).since(Some(gap.since_ms));
+    let Some(relay) = &gap.relay else { return fault };
+    let relay = relay.escape_debug();
+    fault.next(format!("start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"))
 }
 
 fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mut Vec<Fault>) {

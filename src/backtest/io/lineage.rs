@@ -59,38 +59,41 @@ impl LineageRecording {
     }
 
     /// Reads a file that has one JSON document per line, or pretty-printed documents that span several lines.
+    /// The first line with content decides which.
     fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
         let mut input = open_as_utf8(path)?;
         let mut text = Vec::new();
-        let mut is_first_content = true;
-        for line in 1_u64.. {
-            text.clear();
-            let mut bounded = input.by_ref().take(MAX_DOCUMENT_BYTES);
-            if bounded.read_until(b'\n', &mut text)? == 0 {
-                break;
-            }
-            // If the first line with content leaves a document open, the rest of the file is read as a whole.
-            let is_pretty_printed =
-                is_first_content && matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
-            if is_pretty_printed {
-                bounded.read_to_end(&mut text)?;
-            }
-            if bounded.limit() == 0 {
-                return Err(io::Error::other(format!(
-                    "line {line} starts a document of more than 256 MiB; write one event per line"
-                )));
-            }
-            is_first_content &= text.trim_ascii().is_empty();
-            if is_pretty_printed && let Some(documents) = split_documents(&text) {
-                for document in documents {
-                    self.add_events_from_document(document.get().as_bytes(), &path.display());
-                }
-            } else {
-                // The text is one line, or a whole file whose truncated first line only looked pretty-printed.
-                self.add_events_from_lines(&text, path, line);
-            }
+        let mut line = 1;
+        read_line(&mut input, line, &mut text)?;
+        while !text.is_empty() && text.trim_ascii().is_empty() {
+            line += 1; // Skip a blank line.
+            read_line(&mut input, line, &mut text)?;
+        }
+
+        let leaves_document_open = matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
+        if leaves_document_open {
+            input.take(MAX_DOCUMENT_BYTES - text.len() as u64).read_to_end(&mut text)?;
+            check_document_size(&text, line)?;
+            self.add_events_from_pretty_printed(&text, path, line);
+            return Ok(());
+        }
+        while !text.is_empty() {
+            self.add_events_from_lines(&text, path, line);
+            line += 1;
+            read_line(&mut input, line, &mut text)?;
         }
         Ok(())
+    }
+
+    /// Adds the events of the pretty-printed documents in `text`, which starts at `first_line` of the file.
+    fn add_events_from_pretty_printed(&mut self, text: &[u8], path: &Path, first_line: u64) {
+        let Some(documents) = split_documents(text) else {
+            // The file may have one document per line, and a truncated first line that only looked open.
+            return self.add_events_from_lines(text, path, first_line);
+        };
+        for document in documents {
+            self.add_events_from_document(document.get().as_bytes(), &path.display());
+        }
     }
 
     /// Adds the events of each line of `text`, which starts at `first_line` of the file at `path`.
@@ -122,6 +125,24 @@ impl LineageRecording {
             }
         }
     }
+}
+
+/// Replaces `text` with the next line, including its line break. `text` is empty at the end of the input.
+/// `line` is the line's number, for the error message.
+fn read_line(input: &mut impl BufRead, line: u64, text: &mut Vec<u8>) -> io::Result<()> {
+    text.clear();
+    input.take(MAX_DOCUMENT_BYTES).read_until(b'\n', text)?;
+    check_document_size(text, line)
+}
+
+/// Fails if `text`, which starts at `line`, has reached the size limit and so may be cut off.
+fn check_document_size(text: &[u8], line: u64) -> io::Result<()> {
+    if text.len() as u64 >= MAX_DOCUMENT_BYTES {
+        return Err(io::Error::other(format!(
+            "line {line} starts a document of more than 256 MiB; write one event per line"
+        )));
+    }
+    Ok(())
 }
 
 /// Splits `text` into JSON documents. Returns `None` if any part of it is not valid JSON.

@@ -323,18 +323,25 @@ struct DraftWrittenEvent {
 }
 
 impl DraftWrittenEvent {
-    /// Describes the written draft. `missing` is why a first root cannot be signed yet, or `None` if it can.
+    /// Describes the written draft. For a first root, that includes whether it is ready to be signed.
     fn from_draft(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_for_next_root();
-        let missing = if is_next {
-            None // `quorate cluster propose` checks the draft of a later root.
-        } else {
-            match draft.build_first_root() {
-                Ok(root) => expiry_warning(&root),
-                Err(error) => Some(error.to_string()),
-            }
-        };
-        Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }
+        // `quorate cluster propose` checks the draft of a later root.
+        let why_not_ready = if is_next { None } else { why_first_root_is_not_ready(draft) };
+        Self {
+            file: file.display().to_string(),
+            replicas: draft.addresses().count(),
+            is_next,
+            missing: why_not_ready,
+        }
+    }
+}
+
+/// Returns why the draft of a first root should not be signed: it is incomplete or invalid, or has expired.
+fn why_first_root_is_not_ready(draft: &Draft) -> Option<String> {
+    match draft.build_first_root() {
+        Ok(root) => expiry_warning(&root),
+        Err(error) => Some(error.to_string()),
     }
 }
 

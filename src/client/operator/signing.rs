@@ -323,6 +323,7 @@ impl OperatorSession {
                     .map(|file| file.placeholder_genesis().rules)
             }
         };
+        // Signatures over a digest were introduced together with authentication by key, in rules 3.
         Ok(rules.is_some_and(Rules::authenticates_by_key))
     }
 }

@@ -308,7 +308,8 @@ fn states(
     let Some(first_change) = changes.first() else {
         // Nothing changed, so the current state is the only one.
         let Some(state) = row.state else { return Vec::new() };
-        return known_from.into_iter().chain([end]).map(|at| (at, state)).collect();
+        // If its start is unknown, it is only certain at the `end` of the chart's period.
+        return vec![(known_from.unwrap_or(end), state)];
     };
 
     let mut states = Vec::new();

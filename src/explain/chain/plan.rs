@@ -143,7 +143,8 @@ impl<'a> ChainWalk<'a> {
         let genesis = state.genesis();
         let plan = self.newest_plan().filter(|plan| plan.mode == Mode::Act && !plan.has_receipt)?;
         let is_overdue = state.now()?.since(plan.record.at) > genesis.parameters.stale_after.times(4);
-        (is_overdue && genesis.rules.budgets_count_changes()).then_some(plan)
+        let is_never_reissued = genesis.rules.budgets_count_changes();
+        (is_overdue && is_never_reissued).then_some(plan)
     }
 
     /// Describes what keeps the plan that is in force from being undone, if this policy would ever undo it.

@@ -356,7 +356,8 @@ fn check_changed_genesis(
     operators
         .check_approvals(&with_stand_ins, &with_stand_ins.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
-    if genesis.rules.authenticates_by_key() {
+    let operators_can_be_limited = genesis.rules.authenticates_by_key();
+    if operators_can_be_limited {
         check_targets_stay_controlled(Some((genesis, operators)), changed, operators, suspended)
             .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))?;
     }

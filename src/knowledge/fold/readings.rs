@@ -154,6 +154,7 @@ fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
             IncreaseMode::Newest
         }
+        // This arm and the next apply from rules 4 on.
         // The series that has stopped rising may be sampled in other windows than the rest.
         Condition::Inactivity { .. }
             if rules.tracks_senders() && policy.indicator.combine == SeriesAggregation::Min =>

@@ -117,27 +117,24 @@ impl SlidingCount {
 
 /// Returns the reading for a sum of events that a policy compares with a threshold on `side`. `has_gap` means
 /// that windows were missed in the period, and `has_enough_events` that the known events end the symptom.
-///
-/// Missed windows can only hide events, so the sum is then a lower bound. The median is the end that is
-/// further from the symptom, so that a wide range alone does not suggest one.
 fn sum_to_outcome(
     sum: Interval,
     side: ThresholdSide,
     has_gap: bool,
     has_enough_events: bool,
 ) -> MergeOutcome {
-    match side {
-        ThresholdSide::Below if has_gap && has_enough_events => {
-            MergeOutcome::Value(sum.without_upper_bound())
+    let looks_for_too_few = side == ThresholdSide::Below;
+    if has_gap {
+        // FOLD-R7: the gap may hide events, so the sum is only a lower bound, which cannot prove too few.
+        if looks_for_too_few && !has_enough_events {
+            return MergeOutcome::Unknown;
         }
-        // FOLD-R7: the missing events may have occurred in the gap.
-        ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-        ThresholdSide::Below if !sum.is_unbounded() => {
-            MergeOutcome::Value(Interval { median: sum.high, ..sum })
-        }
-        ThresholdSide::Above if has_gap => MergeOutcome::Value(sum.without_upper_bound()), // FOLD-R7
-        ThresholdSide::Above | ThresholdSide::Below => MergeOutcome::Value(sum),
+        return MergeOutcome::Value(sum.without_upper_bound());
     }
+    // The median is the end further from the symptom, so that a wide range alone does not suggest one. `sum`
+    // has its median at the low end, so only a policy that looks for too few events must move it.
+    let median = if looks_for_too_few && !sum.is_unbounded() { sum.high } else { sum.median };
+    MergeOutcome::Value(Interval { median, ..sum })
 }
 
 impl SlidingCounts {

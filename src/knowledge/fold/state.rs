@@ -411,6 +411,8 @@ impl ReplicatedState {
             let receipt_deadline = || {
                 let expires = self.targets.plan_without_receipt(index)?.document().expires_at;
                 let rules = self.genesis.rules;
+                // Rules 4 wait for the receipt of every valid plan (PLAN-42), and rules 3 only for that of an
+                // approved one.
                 let waits_for_receipt =
                     rules.budgets_count_changes() || (rules.keeps_approved_plans() && approvals.is_some());
                 (waits_for_receipt && controls.is_plan_released() && now < expires).then_some(expires)

@@ -200,7 +200,7 @@ impl Streak {
         self.add_failures(failures, successes, span);
         if has_all_successes {
             let running_totals = Baseline::new(failures, successes, span.end);
-            self.compare_totals(running_totals, span);
+            self.update_baseline(running_totals, span);
         }
         self.join_old_batches(span);
         self.has_series |= matches!(failures.outcome, MergeOutcome::Value(_));
@@ -330,29 +330,29 @@ impl Streak {
         }
     }
 
-    /// Ends a gap in the data once every sender has had the time to export again, and adds the events that
-    /// the counters' running totals show for it. Then stores the totals for the next gap. `now` holds the
-    /// current totals, if they are known.
-    fn compare_totals(&mut self, now: Option<Baseline>, span: Span) {
+    /// Stores the counters' running `totals` as the baseline, from which the events in a later gap in the data
+    /// are computed. If a gap is still open, it is first ended with the old baseline.
+    fn update_baseline(&mut self, totals: Option<Baseline>, span: Span) {
         if let Some(gap_until) = self.gap_until {
             if span.end.since(gap_until) < span.lookback {
-                return; // Some senders may not have exported since the gap.
+                return; // Some senders may not have exported since the gap, so it stays open.
             }
-            self.end_gap(gap_until, now, span);
+            self.end_gap(gap_until, totals, span);
         }
-        let had_series = self.baseline.is_some_and(Baseline::has_series);
-        if had_series && !now.is_some_and(Baseline::has_series) {
-            // Keep the earlier totals. The series of an unreachable sender disappear, but return with theirs.
-            return;
+        // An unreachable sender's series disappear, and later return with their old totals. The old baseline
+        // is kept for that return.
+        let have_series_disappeared =
+            self.baseline.is_some_and(Baseline::has_series) && !totals.is_some_and(Baseline::has_series);
+        if !have_series_disappeared {
+            self.baseline = totals;
         }
-        self.baseline = now;
     }
 
     /// Ends the gap that lasted until `gap_until`, and adds the events by which the totals have risen across it.
-    fn end_gap(&mut self, gap_until: UnixMillis, now: Option<Baseline>, span: Span) {
+    fn end_gap(&mut self, gap_until: UnixMillis, totals: Option<Baseline>, span: Span) {
         self.gap_until = None;
-        match self.baseline.take().zip(now) {
-            Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
+        match self.baseline.take().zip(totals) {
+            Some((before, after)) => self.add_gap(after.since(before), before.at, gap_until, span),
             // Without totals from both sides, the gap may hide a success.
             None => self.record_possible_success(gap_until),
         }

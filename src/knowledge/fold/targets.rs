@@ -273,7 +273,8 @@ impl TargetTable {
     pub(super) fn clear_failures_on_resume(&mut self, index: usize, rules: Rules) {
         let Some(record) = self.records.get_mut(index) else { return };
         record.state.failed = None;
-        if rules.derives_modes() {
+        let resume_ends_rollback = rules.derives_modes();
+        if resume_ends_rollback {
             record.give_up_rollback();
         }
         record.tracking.resume(); // FOLD-S10

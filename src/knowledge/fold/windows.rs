@@ -438,7 +438,7 @@ pub(super) fn awaited_series(reports: &ReportsByReplica, rules: Rules) -> Vec<Aw
 }
 
 /// Returns whether too few reports contain all of a selector's series to compute their sum (MERGE-14 and
-/// MERGE-17). Applies only under rules 3. `awaited` has, for each report, the active series that did not
+/// MERGE-17). Applies only from rules 3 on. `awaited` has, for each report, the active series that did not
 /// export in this window.
 pub(super) fn is_sum_incomplete(
     selector: &Selector,
@@ -453,7 +453,8 @@ pub(super) fn is_sum_incomplete(
         .values()
         .zip(awaited)
         .filter(|(report, awaited)| is_complete(report) && !awaited.may_be_incomplete_for(selector));
-    genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, complete_reports.count())
+    let checks_completeness = genesis.rules.partial_values_are_bounds();
+    checks_completeness && !has_enough_reports(size, complete_reports.count())
 }
 
 /// Returns whether a report that has `missed` these samples may lack some of `source`. `None` is any source.

@@ -150,23 +150,28 @@ pub(super) fn read(
     }
 }
 
-/// Returns whether series give a value if the freshest of them has this freshness (READ-1, READ-2).
-/// `is_complete` is false if the replica may lack samples.
+/// Returns whether an indicator has a value in this window, given the freshness of its freshest series
+/// (READ-1, READ-2). `is_complete` is false if the replica may lack samples.
 fn gives_value(
     best_freshness: Option<Freshness>,
     statistic: Statistic,
     query: Query,
     is_complete: bool,
 ) -> bool {
+    let accepts_earlier_value = !query.needs_sample;
     match best_freshness {
         Some(Freshness::Sampled) => true,
-        Some(Freshness::Carried) => !query.needs_sample,
+        // The last value is from an earlier window, and the next sample is not late yet.
+        Some(Freshness::Carried) => accepts_earlier_value,
+        // The next sample is late. If the replica may have missed it, the last value may be out of date.
+        Some(Freshness::Overdue) if !is_complete => false,
         Some(Freshness::Overdue) => {
-            // These increases count only in the window of their export, so an overdue series has none to give.
-            let is_counted_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
-            is_complete && !is_counted_once && !query.needs_sample
+            // Except in the mode `Newest`, an increase counts only in the window of its export.
+            let needs_new_export =
+                statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
+            accepts_earlier_value && !needs_new_export
         }
-        // Unreachable series count only beside others.
+        // An unreachable series only adds to the value of fresher series, and there are none.
         None | Some(Freshness::Unreachable | Freshness::LongUnreachable) => false,
     }
 }

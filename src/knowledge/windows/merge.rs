@@ -198,7 +198,8 @@ impl<'a> CountedReports<'a> {
     /// Merges an indicator's value across all reports that cover its source and its series.
     #[must_use]
     pub fn merge_in_window(&self, indicator: &Indicator) -> MergeOutcome {
-        if self.rules.tracks_senders() {
+        let reports_have_combined_series = self.rules.tracks_senders();
+        if reports_have_combined_series {
             return self.merge_reading(indicator, Query::new(IncreaseMode::InWindow)).outcome;
         }
         self.merge_indicator(indicator, IncreaseMode::InWindow)

@@ -253,7 +253,8 @@ impl<'a> IndexedReport<'a> {
     /// Returns an indicator's value, or `None` if the report has no samples for it. The result is cached if
     /// the indicator has many candidate series.
     pub(super) fn indicator_value(&self, indicator: &Indicator, increases: IncreaseMode) -> Option<Interval> {
-        if self.rules.tracks_senders() {
+        let has_combined_series = self.rules.tracks_senders();
+        if has_combined_series {
             return self.read(indicator, Query::new(increases)).value;
         }
 

@@ -95,6 +95,7 @@ impl Tracker {
             && side.access.write_kind() == Some(WriteKind::Unknown)
             && run.facts.script.is_none()
             && statements::is_dbt_writer(run);
+        // Rules 2 treat every race as certain.
         self.uses_rules_3() && (may_have_ended || may_lack_sql)
     }
 }

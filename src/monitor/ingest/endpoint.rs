@@ -494,9 +494,9 @@ impl IngestEndpoint {
         client: &RequestOrigin,
         tenant: Option<&AllowedSources>,
     ) -> bool {
-        lineage::may_hold_events(protocol, tenant)
-            && !client.is_relay()
-            && self.monitor.rules().joins_lineage_names_and_runs()
+        // A loss is recorded as a placeholder event, which lineage analysis supports from rules 3 on.
+        let rules_can_record_loss = || self.monitor.rules().joins_lineage_names_and_runs();
+        lineage::may_hold_events(protocol, tenant) && !client.is_relay() && rules_can_record_loss()
     }
 
     /// Counts a response by its outcome, and logs a rate-limited warning if the request was rejected.

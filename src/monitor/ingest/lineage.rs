@@ -52,6 +52,7 @@ pub fn lineage_source_id() -> SourceId {
 }
 
 const fn lineage_rules_version(rules: Rules) -> RulesVersion {
+    // Each test is for a feature that the version introduced.
     if rules.doubts_unread_comparisons() {
         RulesVersion::Four
     } else if rules.joins_lineage_names_and_runs() {

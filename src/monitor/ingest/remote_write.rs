@@ -371,7 +371,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let shape = self.number_shape(job, name, type_label);
         for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
-            if self.context.rules.tracks_senders() {
+            let tracks_scrapes = self.context.rules.tracks_senders();
+            if tracks_scrapes {
                 // REMOTE-9: only `up` shows whether the sender's scrape succeeded.
                 let role = if name == SCRAPE_METRIC {
                     let is_one_process = false; // `SenderId` only serves as a hash here.

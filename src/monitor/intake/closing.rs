@@ -257,7 +257,8 @@ impl Monitor {
 
     /// Records the numbers of streams that each source lost to its quota when `window` closed.
     fn record_evicted_streams(&mut self, evicted: &BTreeMap<SourceId, u64>, window: WindowIndex) {
-        if self.parameters.rules.tracks_senders() {
+        let series_combine_streams = self.parameters.rules.tracks_senders();
+        if series_combine_streams {
             // An evicted stream's value is missing from its series, and which series that was is not
             // recorded.
             let window_end = window.end_time(self.parameters.window);

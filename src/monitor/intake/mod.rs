@@ -254,15 +254,19 @@ impl Monitor {
 
     /// Records that the process is running. Call it at least once a second, and before closing a window.
     ///
-    /// A suspended process does not receive requests, and senders may have timed out in the meantime.
+    /// A long time since the previous call means that the process stalled. Senders may have timed out in the
+    /// meantime, so a stall is recorded as a loss of samples from all sources.
     pub fn record_process_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
-        let before = self.running_at.replace(now).unwrap_or(now);
+        let previous_call = self.running_at.replace(now).unwrap_or(now);
         let threshold = Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
-        let is_stall = now.since(before) > threshold;
-        // Under rules 1, recording this loss would invalidate whole reports.
-        if is_stall && rules.reports_name_missed_sources() {
-            self.coverage.record(LossScope::All, LossCause::NotListening, before.minus(window), now);
+        let is_stall = now.since(previous_call) > threshold;
+        // Rules 1 ignore stalls, because any loss would invalidate their whole report.
+        let rules_record_stalls = rules.reports_name_missed_sources();
+        if is_stall && rules_record_stalls {
+            // A request that timed out may have carried samples from before the stall.
+            let lost_from = previous_call.minus(window);
+            self.coverage.record(LossScope::All, LossCause::NotListening, lost_from, now);
         }
     }
 

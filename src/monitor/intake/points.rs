@@ -35,6 +35,7 @@ impl Monitor {
             }
         }
         self.record_refused_metrics(batch, now);
+        // Rules 1 to 3 do not record overflows.
         if batch.may_have_overflow && self.parameters.rules.tracks_senders() {
             self.record_overflows(batch, now);
         }
@@ -211,7 +212,9 @@ impl Monitor {
     ) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let (from, to) = period;
-        if !rules.tracks_senders() || matches!(part, LostPart::Source) {
+        // Under rules 1 to 3, every loss affects its whole source.
+        let can_narrow_loss = rules.tracks_senders();
+        if !can_narrow_loss || matches!(part, LostPart::Source) {
             return self.record_loss(source, loss, from, to);
         }
         let has_quota = self.dedicated.contains_key(source);

@@ -137,8 +137,8 @@ impl OnCallRecorder {
         if let Some(failure) = problems.poll_failure.read() {
             faults.extend(failure.fault(&status.snapshot().replica, state.genesis(), now.wall));
         }
-        problems.watcher.refresh();
-        faults.extend(problems.watcher.fault(&status.snapshot().replica, now.wall));
+        problems.follower.refresh();
+        faults.extend(problems.follower.fault(&status.snapshot().replica, now.wall));
 
         let list = problems.watch.assess(faults, state, now);
         status.show_problems(&list);

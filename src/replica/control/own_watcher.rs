@@ -27,7 +27,7 @@ const MAX_SILENCE: Millis = Millis::from_secs(3 * 60);
 const RECOVERY_TIME: Millis = Millis::from_secs(5 * 60);
 
 #[derive(Debug)]
-pub(super) struct OwnWatcher {
+pub(super) struct WatcherFollower {
     path: PathBuf,
     /// From when the watcher has had the time to report.
     started: UnixMillis,
@@ -37,7 +37,7 @@ pub(super) struct OwnWatcher {
     joined: BTreeMap<String, Millis>,
 }
 
-impl OwnWatcher {
+impl WatcherFollower {
     /// Reads the report of the watcher, the process beside this replica that checks pipelines and sends its
     /// own pages. Also restores which of the replica's pages the watcher's pages covered before the restart.
     pub(super) fn new(data_dir: &std::path::Path, memory: &PagingMemory, now: UnixMillis) -> Self {
@@ -198,7 +198,8 @@ fn is_instance_of(policy: &Policy, template: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        IncidentScope, MAX_SILENCE, OwnWatcher, PagingMemory, ReportedIncident, UnixMillis, WatcherReport,
+        IncidentScope, MAX_SILENCE, PagingMemory, ReportedIncident, UnixMillis, WatcherFollower,
+        WatcherReport,
     };
     use quorate_config::PolicyFile;
     use quorate_types::Millis;
@@ -244,7 +245,8 @@ mod tests {
         for (engine, scope, is_page, age, expected) in rows {
             let incident =
                 ReportedIncident { engine: engine.to_owned(), name: "a".to_owned(), scope, is_page };
-            let mut watcher = OwnWatcher::new("missing".as_ref(), &PagingMemory::default(), UnixMillis::ZERO);
+            let mut watcher =
+                WatcherFollower::new("missing".as_ref(), &PagingMemory::default(), UnixMillis::ZERO);
             watcher.report = Some(WatcherReport { at: UnixMillis::ZERO, incidents: vec![incident] });
             let now = UnixMillis::ZERO.plus(age);
             let joined = KEYS.map(|key| watcher.is_covered(key, Some(file.placeholder_genesis()), now));

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{own_watcher::OwnWatcher, reviews::ReviewSchedule};
+use super::{own_watcher::WatcherFollower, reviews::ReviewSchedule};
 use crate::{PollFailureFile, observability::chat_events, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_config::OnCallSettings;
@@ -45,11 +45,24 @@ pub(crate) struct Identity {
     pub(crate) key: KeyId,
 }
 
+impl Identity {
+    /// Returns the ID and the name under which this replica sends pages.
+    fn to_sender(self) -> Sender {
+        let Self { cluster, me, key } = self;
+        let cluster = format!("{:.8}", cluster.to_string());
+        let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
+        Sender {
+            id: format!("quorate/{cluster}/{:.8}", key.to_string()),
+            name: format!("server {me}{host}, in cluster {cluster}"),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
     pub(super) poll_failure: PollFailureFile,
-    pub(super) watcher: OwnWatcher,
+    pub(super) follower: WatcherFollower,
     pager: Pager,
     settings: OnCallSettings,
     stopwatch: Stopwatch,
@@ -57,7 +70,7 @@ pub(super) struct ProblemState {
     pub(super) reviews: ReviewSchedule,
     /// When the list was last renewed, and the urgent facts at that time.
     renewed: Option<(Millis, UrgentFacts)>,
-    paging: BTreeMap<ProblemKey, Problem>,
+    open_pages: BTreeMap<ProblemKey, Problem>,
     /// The history entries that wait for the next block.
     pub(super) entries: Vec<HistoryEntry>,
 }
@@ -72,7 +85,7 @@ struct UrgentFacts {
 }
 
 impl ProblemHandle {
-    /// Continues from the state in `data_dir`, and starts to deliver its pages.
+    /// Restores the open pages and timers from `data_dir`, and starts the pager, which delivers pages.
     pub(crate) fn start(
         settings: OnCallSettings,
         identity: Identity,
@@ -80,35 +93,30 @@ impl ProblemHandle {
         shared: SharedProblems,
     ) -> Self {
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
-        let file = StateFile::read(data_dir);
-        let memory = load_paging_memory(&file, data_dir, now.wall);
-        let paging = memory.paging_problems().map(|page| (page.key(), page.clone())).collect();
-        let mut watch = ProblemWatch::new(&identity.me.to_string(), settings.page_after, memory, now);
+        let state_file = StateFile::read(data_dir);
+        let saved = load_paging_memory(&state_file, data_dir, now.wall);
+        let open_pages = saved.paging_problems().map(|page| (page.key(), page.clone())).collect();
+        // `watch` decides when this replica's problems page.
+        let mut watch = ProblemWatch::new(&identity.me.to_string(), settings.page_after, saved, now);
+        let sender = identity.to_sender();
+        // `follower` tracks the pages of the pipeline watcher, a separate process, so that one cause pages once.
+        let mut follower = WatcherFollower::new(data_dir, watch.memory(), now.wall);
 
-        let Identity { cluster, me, key } = identity;
-        let cluster = format!("{:.8}", cluster.to_string());
-        let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
-        let sender = Sender {
-            id: format!("quorate/{cluster}/{:.8}", key.to_string()),
-            name: format!("server {me}{host}, in cluster {cluster}"),
-        };
-
-        let mut watcher = OwnWatcher::new(data_dir, watch.memory(), now.wall);
         // There is no replicated state and no list of problems yet, so this has only the stored pages.
-        let first_assessment = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
-        let pager = Pager::start(settings.delivery.clone(), sender, file, first_assessment);
+        let first_assessment = assess(&mut watch, &mut follower, &[], None, &settings.links, now);
+        let pager = Pager::start(settings.delivery.clone(), sender, state_file, first_assessment);
         shared.set_has_destinations(pager.has_destinations());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
             poll_failure: PollFailureFile::new(data_dir),
-            watcher,
+            follower,
             pager,
             settings,
             stopwatch: Stopwatch::start(),
             shared,
             reviews: ReviewSchedule::default(),
             renewed: None,
-            paging,
+            open_pages,
             entries: Vec::new(),
         })))
     }
@@ -191,13 +199,13 @@ impl ProblemState {
     pub(super) fn publish(&mut self, problems: Vec<Problem>, state: &ReplicatedState) {
         let now = self.now();
         let links = &self.settings.links;
-        self.pager.publish(assess(&mut self.watch, &mut self.watcher, &problems, Some(state), links, now));
-        self.shared.publish_incidents(self.watcher.incidents(now.wall));
+        self.pager.publish(assess(&mut self.watch, &mut self.follower, &problems, Some(state), links, now));
+        self.shared.publish_incidents(self.follower.incidents(now.wall));
 
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let current: BTreeMap<_, _> = pages.map(|page| (page.key(), page.clone())).collect();
-        let entries = entries_for_changed_pages(&self.paging, &current);
-        self.paging = current;
+        let entries = entries_for_changed_pages(&self.open_pages, &current);
+        self.open_pages = current;
         self.add_entries(entries);
         self.shared.publish(problems);
     }
@@ -225,15 +233,15 @@ fn load_paging_memory(file: &StateFile, data_dir: &Path, now: UnixMillis) -> Pag
 /// Groups the problems into incidents for the pager, without those that the watcher's pages cover.
 fn assess(
     watch: &mut ProblemWatch,
-    watcher: &mut OwnWatcher,
+    follower: &mut WatcherFollower,
     problems: &[Problem],
     state: Option<&ReplicatedState>,
     links: &PageLinks,
     now: Moment,
 ) -> Assessment {
     let mut incidents = watch.incidents(problems, state, now);
-    watcher.join(&mut incidents, state.map(ReplicatedState::genesis), now);
-    watch.set_joined_pages(watcher.joined_keys());
+    follower.join(&mut incidents, state.map(ReplicatedState::genesis), now);
+    watch.set_joined_pages(follower.joined_keys());
     let Incidents { open: mut incidents, endings } = incidents;
     for incident in &mut incidents {
         incident.message.link = links.find(&incident.subjects);

@@ -40,12 +40,12 @@ pub(crate) struct CycleTimes {
     window: Millis,
     tracer: CycleTracer,
     reported: BTreeMap<WindowIndex, ReportTimes>,
-    closed: BTreeMap<CycleNumber, StageTimes>,
+    cycles: BTreeMap<CycleNumber, StageTimes>,
 }
 
 impl CycleTimes {
     pub(crate) const fn new(cluster: Digest, window: Millis, tracer: CycleTracer) -> Self {
-        Self { cluster, window, tracer, reported: BTreeMap::new(), closed: BTreeMap::new() }
+        Self { cluster, window, tracer, reported: BTreeMap::new(), cycles: BTreeMap::new() }
     }
 
     pub(crate) fn record_report(&mut self, window: WindowIndex, sent: UnixMillis) {
@@ -68,20 +68,29 @@ impl CycleTimes {
         }
     }
 
-    /// Starts tracking the stages of a closed window's cycle.
-    fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
-        // If one command closes several windows, only the newest gets a decision. So emit the previous
-        // cycle's `observe` stage now, if it still waits for one.
-        let previous_cycle = self.closed.iter_mut().next_back();
-        if let Some((cycle, earlier)) = previous_cycle {
-            self.tracer.record_under_root(self.cluster, *cycle, Vec::from_iter(earlier.observe.take()));
+    /// Starts tracking the stages of a closed window's cycle, and forgets the oldest cycle if there are too many.
+    fn record_window_closed(&mut self, merged: &MergedWindow, now: UnixMillis) {
+        self.emit_undecided_observe_stage();
+        let times = StageTimes {
+            close: merged.window.end_time(self.window),
+            folded: now,
+            decided: None,
+            observe: self.tracer.is_enabled().then(|| self.observe_stage(merged, now)),
+            certified: BTreeMap::new(),
+        };
+        self.cycles.insert(merged.cycle, times);
+        if self.cycles.len() > MAX_TRACKED_CYCLES {
+            self.cycles.pop_first();
         }
-        let close = closed.window.end_time(self.window);
-        let observe = self.tracer.is_enabled().then(|| self.observe_stage(closed, now));
-        let times = StageTimes { close, folded: now, decided: None, observe, certified: BTreeMap::new() };
-        self.closed.insert(closed.cycle, times);
-        if self.closed.len() > MAX_TRACKED_CYCLES {
-            self.closed.pop_first();
+    }
+
+    /// Emits the last tracked cycle's `observe` stage, if it still waits for that cycle's decision. When one
+    /// command closes several windows, only the newest gets a decision.
+    fn emit_undecided_observe_stage(&mut self) {
+        if let Some((cycle, times)) = self.cycles.iter_mut().next_back()
+            && let Some(observe) = times.observe.take()
+        {
+            self.tracer.record_under_root(self.cluster, *cycle, vec![observe]);
         }
     }
 
@@ -108,7 +117,7 @@ impl CycleTimes {
 
     /// Records the time of a cycle's decision, and emits its `observe` and `decide` stages.
     pub(crate) fn record_decision(&mut self, decided: &CycleResult, now: UnixMillis) {
-        let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
+        let Some(times) = self.cycles.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
         if !self.tracer.is_enabled() {
             return;
@@ -128,7 +137,7 @@ impl CycleTimes {
             return;
         }
         let Plan { seq, target, .. } = plan.document();
-        let Some(times) = self.closed.get_mut(seq) else { return };
+        let Some(times) = self.cycles.get_mut(seq) else { return };
         times.certified.insert(target.clone(), now);
         let stage = plan_stage("certify", plan, times.decided.unwrap_or(times.folded), now);
         self.tracer.record_under_root(self.cluster, *seq, vec![stage]);
@@ -136,7 +145,7 @@ impl CycleTimes {
 
     /// Returns the time since this cycle's window closed, or zero if the cycle is no longer tracked.
     pub(crate) fn time_since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
-        self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
+        self.cycles.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 
     /// Emits a plan's `log` stage. It starts at the last earlier stage that this replica has seen.
@@ -145,7 +154,7 @@ impl CycleTimes {
             return;
         }
         let Plan { seq, target, .. } = plan.document();
-        let Some(times) = self.closed.get_mut(seq) else { return };
+        let Some(times) = self.cycles.get_mut(seq) else { return };
         let began = times.certified.remove(target).or(times.decided).unwrap_or(times.folded);
         self.tracer.record_under_root(self.cluster, *seq, vec![plan_stage("log", plan, began, now)]);
     }

@@ -59,6 +59,16 @@ pub(super) const fn oldest_tick_time(now: UnixMillis) -> UnixMillis {
     now.minus(Millis::from_secs(TICK_DAYS * 86_400))
 }
 
+/// Returns the search for a pipeline's last good tick before its newest failed tick, or `None` if its schedule
+/// or sensor is not failing. The search goes back to the pipeline's creation, but at most [`TICK_DAYS`].
+fn last_good_tick_search(pipeline: &Definition, now: UnixMillis) -> Option<Search<'_>> {
+    let newest_failure = pipeline.trigger_failure.as_ref()?.since;
+    // A search excludes the time `after`, so start 1 ms early to include a tick at the time of creation.
+    let before_creation = pipeline.created.unwrap_or_default().minus(Millis::new(1));
+    let after = oldest_tick_time(now).max(before_creation);
+    Some(Search { names: Names::of(pipeline), statuses: GOOD, after, before: newest_failure })
+}
+
 impl DagsterReader {
     /// Sets the start of each failing schedule's or sensor's failure to its first failed tick (evaluation),
     /// and caches those times. If the search for the ticks fails, it uses the earliest one seen so far, and
@@ -88,35 +98,30 @@ impl DagsterReader {
 
     /// Returns the time of the first failed tick in a row, by the ID of each pipeline whose schedule or
     /// sensor fails. `earlier` has the results of the previous search.
-    async fn find_starts<'a>(
+    async fn find_starts(
         &self,
-        pipelines: &'a [Definition],
+        pipelines: &[Definition],
         earlier: &BTreeMap<String, FailureStart>,
         now: UnixMillis,
     ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
-        // First find each pipeline's last good tick, between its creation and its newest failed tick.
-        let to_search = |pipeline: &'a Definition| {
-            let before = pipeline.trigger_failure.as_ref()?.since;
-            let after = oldest_tick_time(now).max(pipeline.created.unwrap_or_default().minus(Millis::new(1)));
-            Some(Search { names: Names::of(pipeline), statuses: GOOD, after, before })
-        };
-        let searches = Vec::from_iter(pipelines.iter().filter_map(to_search));
+        let searches =
+            Vec::from_iter(pipelines.iter().filter_map(|pipeline| last_good_tick_search(pipeline, now)));
         let last_good = self.search(&searches).await?;
 
-        // Then reuse the earlier result, or bisect the time since that tick for the first failure.
+        // Reuse the earlier result, or bisect the time since the last good tick for the first failure.
         let mut starts = BTreeMap::new();
         // In each of these periods, the tick at `before` has failed, and none up to `after` has.
         let mut periods = Vec::new();
         for (search, good) in searches.into_iter().zip(last_good) {
             let id = search.names.id();
             let failing_after = good.unwrap_or(search.after);
-            let has_no_good_tick = good.is_none() && search.after == oldest_tick_time(now);
-            let has_only_failed_since = |start: &FailureStart| failing_after < start.at || has_no_good_tick;
+            // An earlier start may be older than the ticks that are searched, and then only a good tick ends it.
+            let fails_in_whole_lookback = good.is_none() && search.after == oldest_tick_time(now);
             if let Some(start) = earlier.get(&id)
                 && start.is_searched
-                && has_only_failed_since(start)
+                && (failing_after < start.at || fails_in_whole_lookback)
             {
-                // The previous search's result still holds.
+                // No tick has worked since that start, so this is still the same failure.
                 starts.insert(id, start.at);
             } else {
                 periods.push(Search { statuses: FAILED, after: failing_after, ..search });

@@ -393,7 +393,8 @@ impl ReplicatedState {
         // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
         let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
         let mut blockers = facts.blockers;
-        if self.genesis.rules.derives_modes() && proposal.change.to == (DesiredState::Paused {}) {
+        let excuses_own_pause = self.genesis.rules.derives_modes();
+        if excuses_own_pause && proposal.change.to == (DesiredState::Paused {}) {
             // The pause may be this plan's own, observed before its receipt.
             blockers.is_paused_by_hand = false;
         }
@@ -446,6 +447,7 @@ impl ReplicatedState {
             .genesis
             .target_index(&proposal.change.target)
             .and_then(|index| self.operations.target(index));
+        // Rules 1 to 3 do not check for this case.
         self.genesis.rules.restores_every_hold()
             && proposal.change.to == DesiredState::Paused {}
             && controls.is_some_and(|controls| controls.stops().any(|(key, _)| key == KeyId::ZERO))

@@ -198,7 +198,8 @@ impl ReplicatedState {
             &mut self.histories,
             &mut self.sliding_counts,
         );
-        if self.genesis.rules.tracks_senders() {
+        let increases_cover_periods = self.genesis.rules.tracks_senders();
+        if increases_cover_periods {
             periods::align(&self.genesis, &self.histories, &mut readings);
         }
         MergedWindow {

@@ -229,6 +229,7 @@ impl TargetTable {
     /// halted policy templates, and policies whose triggering events were already handled.
     pub(in crate::fold) fn restraints(&self, genesis: &Genesis, counts: &SlidingCounts) -> PlanningBlockers {
         if !genesis.rules.observes_targets() {
+            // Rules 1 and 2 have none of these restrictions.
             return PlanningBlockers::default();
         }
         let tracked = genesis.present_targets().filter_map(|(index, target)| {

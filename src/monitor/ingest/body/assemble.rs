@@ -399,19 +399,20 @@ impl<'a> BatchAssembler<'a> {
         }
     }
 
-    /// Adds a summary's count and sum, and then a gauge for each quantile in `levels`.
+    /// Adds one point with a summary's count and sum, and then a gauge for each quantile. All of them get the
+    /// timestamps and flags in `header`.
     fn try_add_summary(
         &mut self,
-        head: PointHeader,
-        levels: Vec<(String, SampleValue)>,
-        growth: impl FnOnce() -> Result<SampleValue, RefusalReason>,
+        header: PointHeader,
+        quantiles: Vec<(String, SampleValue)>,
+        count_and_sum: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) -> Result<(), RefusalReason> {
-        self.try_add_point(MetricKind::Summary, head, growth, PointPart::First)?;
-        for (quantile, measure) in levels {
+        self.try_add_point(MetricKind::Summary, header, count_and_sum, PointPart::First)?;
+        for (quantile, value) in quantiles {
             // Replace the previous quantile's attribute.
             self.attributes.retain(|(key, _)| *key != QUANTILE_ATTRIBUTE);
             self.add_attribute(QUANTILE_ATTRIBUTE, &DecodedAttribute::Text(&quantile));
-            self.try_add_point(MetricKind::Gauge, head, || Ok(measure), PointPart::Continuation)?;
+            self.try_add_point(MetricKind::Gauge, header, || Ok(value), PointPart::Continuation)?;
         }
         Ok(())
     }
