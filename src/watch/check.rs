@@ -61,7 +61,7 @@ pub async fn check_queries(
     let mut queries = RunningQuery::list(settings, client);
     // Turn off the substitute for a missing result, so that the note can show whether a value is real.
     queries.iter_mut().for_each(|running| running.query.missing = None);
-    let results = join_all(queries.iter_mut().map(|query| query.evaluate(at))).await;
+    let results = join_all(queries.iter_mut().map(|query| query.evaluate_once(at))).await;
     let mut notes = Vec::new();
     let mut warnings = Vec::new();
     for (query, result) in settings.queries.iter().zip(results) {

@@ -4,6 +4,7 @@
 
 mod engine;
 mod export;
+mod outage;
 pub(crate) mod queries;
 mod replica;
 mod server;

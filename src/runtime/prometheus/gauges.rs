@@ -98,6 +98,9 @@ impl GaugeQuery {
             return Err(QueryError::Partial(warning));
         }
         let mut values = values_at(response, at)?;
+        if self.missing.is_some() {
+            recent.record(values.keys(), at);
+        }
 
         // Just after an outage, the server may lack data, so an absent value is unknown and is not filled in.
         let is_recovering = recent.recovered_at.is_some_and(|recovered_at| at < recovered_at);
@@ -106,8 +109,6 @@ impl GaugeQuery {
             values.retain(|_, value| !value.is_nan());
             return Ok(values);
         };
-
-        recent.record(values.keys(), at);
         Ok(recent.fill_in(&values, missing))
     }
 }
@@ -215,6 +216,23 @@ mod tests {
         recent.record_failure(UnixMillis::new(10_000));
         let count = |at| query.read(&response, UnixMillis::new(at), &mut recent).expect("it is valid").len();
         assert_eq!([150_000, 160_000].map(count), [0, 1]);
+    }
+
+    #[test]
+    fn a_series_that_leaves_soon_after_a_failed_request_gets_the_missing_value_later() {
+        let query = GaugeQuery { name: "gauge".to_owned(), expression: String::new(), missing: Some(0.0) };
+        let series = json!({"metric": {"queue": "a"}, "values": [[20, "500"]]});
+        let response =
+            serde_json::from_value(json!({"data": {"result": [series]}})).expect("it is a response");
+        let mut recent = RecentSeries::default();
+        recent.record_failure(UnixMillis::new(10_000));
+        let describe = |at| {
+            format!("{:?}", query.read(&response, UnixMillis::new(at), &mut recent).expect("it is valid"))
+        };
+        assert_eq!(
+            [20_000, 160_000].map(describe),
+            [r#"{{"queue": "a"}: 500.0}"#, r#"{{"queue": "a"}: 0.0}"#]
+        );
     }
 
     #[test]

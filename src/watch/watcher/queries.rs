@@ -4,10 +4,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use serde_json::{Value, json};
 
-use super::{LOG_TARGET, MetricsTarget, shared::SharedState};
+use super::{
+    LOG_TARGET, MetricsTarget,
+    outage::{Failures, ServerStatus, unreliable_until},
+    shared::SharedState,
+};
 use crate::{config::PrometheusSettings, incidents::ENGINE_KEY_PREFIX};
 use quorate_explain::text::format_count;
 use quorate_paging::{Audience, Incident, Message, Urgency};
@@ -15,9 +19,11 @@ use quorate_runtime::{
     causes::error_chain,
     clock::wall_clock,
     http::client::ResponseLimits,
-    prometheus::{GaugeQuery, Labels, PrometheusClient, QueryError, RecentSeries},
+    prometheus::{
+        GaugeQuery, Labels, PrometheusClient, QueryError, QueryResults, RecentSeries, RequestError, Response,
+    },
 };
-use quorate_types::{Millis, UnixMillis, WindowIndex, parse_duration};
+use quorate_types::{Millis, UnixMillis, Utc, WindowIndex};
 
 /// The name by which routes, silences and the status refer to the server.
 pub(crate) const SERVER_NAME: &str = "prometheus";
@@ -25,10 +31,16 @@ pub(crate) const SERVER_NAME: &str = "prometheus";
 const DELAY_DIVISOR: u64 = 5;
 /// A longer wait could end after the replica has closed a window that is shorter than the interval.
 const MAX_DELAY: Millis = Millis::from_secs(2);
-/// It is half of the default time after which a policy without data pages.
-const MAX_WITHHELD: Millis = Millis::from_secs(5 * 60);
 /// The size of a response with the most series that a query may return, at 4 KiB each.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+/// The limits of the extra requests after a start or a failure. With the default `grace`, a result that has waited for
+/// them is still on time.
+const CATCH_UP_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4 * MAX_RESPONSE_BYTES };
+/// The period whose series a new watcher restores. A series that has left the result gets `missing` for this long.
+const RESTORED_PERIOD: Millis = Millis::from_secs(15 * 60);
+/// It limits that period to 90 values for each series.
+const MIN_RESTORED_STEP: Millis = Millis::from_secs(10);
 /// How long a query must fail before a message is sent.
 pub(super) const MIN_WARNING_FAILURE: Millis = Millis::from_secs(60);
 const MAX_QUOTED_ERRORS: usize = 5;
@@ -40,7 +52,10 @@ pub(crate) struct RunningQuery {
     client: PrometheusClient,
     interval: Millis,
     recent: RecentSeries,
-    failures_in_a_row: u32,
+    /// Whether any request has succeeded.
+    has_responded: bool,
+    /// The requests that have failed since the last success.
+    failures: Option<Failures>,
     withheld_until: UnixMillis,
 }
 
@@ -51,29 +66,96 @@ impl RunningQuery {
             client: client.clone(),
             interval: settings.interval,
             recent: RecentSeries::default(),
-            failures_in_a_row: 0,
+            has_responded: false,
+            failures: None,
             withheld_until: UnixMillis::ZERO,
         };
         settings.queries.iter().map(start).collect()
     }
 
+    /// Returns the query's result at `at`, whether or not the server has had an outage.
+    pub(crate) async fn evaluate_once(
+        &mut self,
+        at: UnixMillis,
+    ) -> Result<BTreeMap<Labels, f64>, QueryError> {
+        let response = self.request(at).await?;
+        self.query.read(&response, at, &mut RecentSeries::default())
+    }
+
     /// Returns the gauge's values at `at`. For a while after an outage of the server, it returns none.
-    pub(crate) async fn evaluate(&mut self, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
+    async fn evaluate(&mut self, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
+        let response = self.request(at).await.inspect_err(|_| self.record_failure(at))?;
+        if !self.has_responded || self.failures.is_some() {
+            self.catch_up(at).await;
+        }
+        let values = self.query.read(&response, at, &mut self.recent)?;
+        Ok(if at <= self.withheld_until { BTreeMap::new() } else { values })
+    }
+
+    async fn request(&mut self, at: UnixMillis) -> Result<Response<QueryResults>, RequestError> {
         // The query starts a short delay into its window, and its result is useless once that window has
         // ended.
         let timeout = Duration::from_millis(self.interval.as_millis() - delay(self.interval).as_millis());
         let limits = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         let parameters = self.query.parameters(&(at..=at), self.interval);
-        let response = self.client.get(GaugeQuery::PATH, &parameters, limits).await;
-        self.failures_in_a_row = if response.is_ok() { 0 } else { self.failures_in_a_row.saturating_add(1) };
-        // Repeated failures mean that the server may have missed scrapes. A rate is too low while its range
-        // overlaps that gap, so the values are withheld for that long.
-        if self.failures_in_a_row > 1 {
-            self.withheld_until = at.plus(longest_range(&self.query.expression).min(MAX_WITHHELD));
+        self.client.get(GaugeQuery::PATH, &parameters, limits).await
+    }
+
+    fn record_failure(&mut self, at: UnixMillis) {
+        let first = self.failures.map_or(at, |failures| failures.first);
+        self.failures = Some(Failures { first, last: at });
+        self.recent.record_failure(at);
+    }
+
+    /// Asks the server what happened before the watcher's start, or while requests failed.
+    async fn catch_up(&mut self, at: UnixMillis) {
+        let client = self.client.clone();
+        let restore = async {
+            if !self.has_responded {
+                self.restore_recent_series(at).await;
+                // The previous watcher's last request may have failed.
+                self.recent.record_failure(at);
+            }
+        };
+        let (status, ()) = join(ServerStatus::fetch(&client, CATCH_UP_LIMITS), restore).await;
+        self.has_responded = true;
+
+        let until = unreliable_until(&self.query.expression, status, self.failures.take());
+        self.withheld_until = self.withheld_until.max(until);
+        if at <= until {
+            tracing::info!(
+                target: LOG_TARGET,
+                query = self.query.name,
+                until = %Utc(until),
+                "Prometheus has just started or was unreachable, so the query's results are not posted yet"
+            );
         }
-        let response = response.inspect_err(|_| self.recent.record_failure(at))?;
-        let values = self.query.read(&response, at, &mut self.recent)?;
-        Ok(if at <= self.withheld_until { BTreeMap::new() } else { values })
+    }
+
+    /// Reads the query's recent results, so that a series which left them before the watcher's start still gets the
+    /// `missing` value.
+    async fn restore_recent_series(&mut self, at: UnixMillis) {
+        if self.query.missing.is_none() {
+            return;
+        }
+        let step = self.interval.max(MIN_RESTORED_STEP);
+        let mut time = WindowIndex::from_time(at.minus(RESTORED_PERIOD), step).start(step);
+        let parameters = self.query.parameters(&(time..=at), step);
+        match self.client.get(GaugeQuery::PATH, &parameters, CATCH_UP_LIMITS).await {
+            Ok(response) => {
+                while time < at {
+                    // The values are too old to post, and an invalid result only adds no series.
+                    self.query.read(&response, time, &mut self.recent).ok();
+                    time = time.plus(step);
+                }
+            }
+            Err(error) => tracing::warn!(
+                target: LOG_TARGET,
+                query = self.query.name,
+                %error,
+                "cannot read the query's recent results, so a series that has already left them gets no value"
+            ),
+        }
     }
 
     /// Evaluates the query and posts its gauge. Returns an error message if either step fails.
@@ -89,15 +171,6 @@ impl RunningQuery {
         let posted = target.post_samples(&samples).await;
         posted.err().map(|error| format!("{}: cannot post it: {}", self.query.name, error_chain(&error)))
     }
-}
-
-/// Returns the longest period in brackets, as in `rate(jobs[5m])`.
-fn longest_range(expression: &str) -> Millis {
-    let ranges = expression
-        .split('[')
-        .skip(1)
-        .filter_map(|rest| parse_duration(rest.split([']', ':']).next()?.trim()));
-    ranges.max().unwrap_or(Millis::ZERO)
 }
 
 fn delay(interval: Millis) -> Millis {
@@ -143,7 +216,7 @@ pub(super) async fn keep_posting(
 /// Returns the incident for failing queries. It only warns, because a replica pages for each policy that
 /// needs a missing gauge.
 fn to_incident(mut errors: Vec<String>, since: UnixMillis, url: &str) -> Incident {
-    let seen = format!("No value is posted for {}.", format_count(errors.len(), "gauge"));
+    let seen = format!("Some or all values are missing for {}.", format_count(errors.len(), "gauge"));
     errors.truncate(MAX_QUOTED_ERRORS);
     Incident {
         key: format!("{ENGINE_KEY_PREFIX}{SERVER_NAME}/queries"),
@@ -167,15 +240,74 @@ fn to_incident(mut errors: Vec<String>, since: UnixMillis, url: &str) -> Inciden
 
 #[cfg(test)]
 mod tests {
-    use super::longest_range;
+    use axum::{Router, extract::RawQuery, http::StatusCode, routing::get};
+    use serde_json::{Value, json};
+    use tokio::net::TcpListener;
 
-    #[test]
-    fn the_longest_range_includes_subqueries_and_no_character_class() {
-        let expressions =
-            ["sum(up)", "rate(a{id=~'[0-9]'}[1m]) / rate(b[90s])", "max_over_time(rate(a[1m])[1h:1m])"];
-        assert_eq!(
-            expressions.map(|expression| longest_range(expression).as_millis() / 1_000),
-            [0, 90, 3_600]
-        );
+    use super::{GaugeQuery, Millis, PrometheusClient, RecentSeries, RunningQuery, UnixMillis};
+
+    /// Returns the gauge of a watcher that starts at the first of these `seconds`. The server started at
+    /// `server_start`, and has a lookback of four minutes. Its only series left the result after second 3,500, and
+    /// the request for second 3,800 fails.
+    async fn evaluate(server_start: &str, seconds: &[u64]) -> Vec<String> {
+        let body = |data: Value| json!({ "data": data }).to_string();
+        let info = body(json!({ "startTime": server_start }));
+        let flags = body(json!({ "query.lookback-delta": "4m" }));
+        let query_range = move |RawQuery(parameters): RawQuery| async move {
+            let parameters = parameters.unwrap_or_default();
+            if parameters.contains("start=3800.000") {
+                return Err(StatusCode::SERVICE_UNAVAILABLE);
+            }
+            let is_past = parameters.contains("start=2700.000&end=3600.000&step=10.000");
+            let series = json!({ "metric": { "queue": "a" }, "values": [[3_500, "500"]] });
+            Ok(body(json!({ "result": Vec::from_iter(is_past.then_some(series)) })))
+        };
+        let server = Router::new()
+            .route("/api/v1/status/runtimeinfo", get(|| async { info }))
+            .route("/api/v1/status/flags", get(|| async { flags }))
+            .route(GaugeQuery::PATH, get(query_range));
+        let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", socket.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(socket, server).into_future());
+
+        let mut query = RunningQuery {
+            query: GaugeQuery {
+                name: "depth".to_owned(),
+                expression: "depth > 100".to_owned(),
+                missing: Some(0.0),
+            },
+            client: PrometheusClient::new(&url, None, None).expect("the URL is valid"),
+            interval: Millis::from_secs(10),
+            recent: RecentSeries::default(),
+            has_responded: false,
+            failures: None,
+            withheld_until: UnixMillis::ZERO,
+        };
+        let mut gauges = Vec::new();
+        for second in seconds {
+            gauges.push(match query.evaluate(UnixMillis::new(second * 1_000)).await {
+                Ok(values) => format!("{values:?}").replace('"', ""),
+                Err(_) => "error".to_owned(),
+            });
+        }
+        gauges
+    }
+
+    #[tokio::test]
+    async fn a_new_watcher_delays_missing_and_then_gives_it_to_a_series_that_left_earlier() {
+        let gauges = evaluate("1970-01-01T00:00:00Z", &[3_600, 3_740, 3_750]).await;
+        assert_eq!(gauges, ["{}", "{}", "{{queue: a}: 0.0}"]);
+    }
+
+    #[tokio::test]
+    async fn a_failed_request_delays_missing() {
+        let gauges = evaluate("1970-01-01T00:00:00Z", &[3_600, 3_800, 3_940, 3_950]).await;
+        assert_eq!(gauges, ["{}", "error", "{}", "{{queue: a}: 0.0}"]);
+    }
+
+    #[tokio::test]
+    async fn a_new_watcher_posts_nothing_for_a_lookback_after_the_start_of_the_server() {
+        let gauges = evaluate("1970-01-01T00:59:50.03230507Z", &[3_600, 3_830, 3_840]).await;
+        assert_eq!(gauges, ["{}", "{}", "{{queue: a}: 0.0}"]);
     }
 }

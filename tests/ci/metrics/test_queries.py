@@ -11,6 +11,8 @@ import unittest
 from telemetry import OneReplica, one_replica
 
 BASE_PORT = 29010
+# A watcher posts nothing for one lookback after Prometheus starts. The default is five minutes.
+LOOKBACK_FLAG = "--query.lookback-delta=20s"
 POLICIES = """
 [cycle]
 window = "1s"
@@ -64,7 +66,7 @@ esac
 def start_prometheus(cluster: OneReplica, *flags: str) -> None:
     cluster.application.values |= VALUES
     cluster.start_prometheus(*flags)
-    # A watcher evaluates its queries in the recent past, where an empty result would count as 0.
+    # A watcher evaluates its queries in the recent past.
     cluster.wait_until(lambda: cluster.query("workers_running offset 2s"), "the first scrapes")
 
 
@@ -124,7 +126,7 @@ class Queries(unittest.TestCase):
     def test_a_policy_acts_correctly_through_an_outage(self) -> None:
         """The later steps need the history that Prometheus has recorded in the earlier ones."""
         with one_replica("queries", BASE_PORT) as cluster:
-            deploy(cluster)
+            deploy(cluster, LOOKBACK_FLAG)
             self.cluster, self.healthy_since = cluster, time.time()
             cluster.wait_for_windows(2)
             self.check_actions([])
@@ -175,7 +177,7 @@ class Queries(unittest.TestCase):
     def check_symptom(self) -> None:
         cluster = self.cluster
         cluster.application.values['jobs_waiting{queue="a",shard="2"}'] = 99
-        cluster.start_prometheus()
+        cluster.start_prometheus(LOOKBACK_FLAG)
         cluster.wait_until(lambda: list(cluster.events("agent", "applied")), "the pause")
         cluster.wait_until(lambda: cluster.readings() == HEALTHY | {"long-a": "100"}, "exact readings")
         cluster.wait_until(lambda: not self.shows_incident(), "the incident to end")

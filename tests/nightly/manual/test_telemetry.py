@@ -65,7 +65,8 @@ class Telemetry(page.PageTest):
         self.assertNotIn('"replica":"first"', list_series())
         self.save("[[query]]", "watch.toml")
         watcher = self.start_block("quorate watch", "watch.log")
-        rig.wait_until(lambda: '"name":"failures_per_minute"' in list_series(), "the query's gauge")
+        # The watcher posts nothing until Prometheus has run for five minutes.
+        rig.wait_until(lambda: '"name":"failures_per_minute"' in list_series(), "the query's gauge", 420)
         page.interrupt(watcher)
         page.interrupt(prometheus)
 

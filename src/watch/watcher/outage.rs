@@ -1,0 +1,125 @@
+//! Decides for how long a query's results are unreliable after an outage of Prometheus.
+//!
+//! A rate is too low while its range overlaps the gap. A restarted server also writes no staleness marker for a series
+//! that ended during the gap, so a sum includes both that series and its successor for one lookback.
+//!
+//! Invariant: a watcher that has just started does not assume that the server was running before.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join;
+use serde::Deserialize;
+
+use quorate_engines::reader::Time;
+use quorate_runtime::{http::client::ResponseLimits, prometheus::PrometheusClient};
+use quorate_types::{Millis, UnixMillis, parse_duration};
+
+/// The longest wait for a range to pass. It is half of the default time after which a policy without data pages.
+const MAX_RANGE_WAIT: Millis = Millis::from_secs(5 * 60);
+/// The default of Prometheus's flag `--query.lookback-delta`.
+const DEFAULT_LOOKBACK: Millis = Millis::from_secs(5 * 60);
+
+/// The server's own status. Other servers with the same query API may report none of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ServerStatus {
+    started_at: Option<UnixMillis>,
+    /// How long the server returns the last sample of a series that has no staleness marker.
+    lookback: Option<Millis>,
+}
+
+#[derive(Deserialize)]
+struct RuntimeInfo {
+    #[serde(rename = "startTime")]
+    start_time: Time,
+}
+
+impl ServerStatus {
+    /// Requests the status. A part that cannot be read stays unknown.
+    pub(super) async fn fetch(client: &PrometheusClient, limits: ResponseLimits) -> Self {
+        let mut info_client = client.clone();
+        let mut flags_client = client.clone();
+        let (info, flags) = join(
+            info_client.get::<RuntimeInfo>("/api/v1/status/runtimeinfo", "", limits),
+            flags_client.get::<BTreeMap<String, String>>("/api/v1/status/flags", "", limits),
+        )
+        .await;
+        let lookback = flags.ok().and_then(|flags| parse_duration(flags.data.get("query.lookback-delta")?));
+        Self {
+            started_at: info.ok().map(|info| info.data.start_time.0),
+            // Zero selects the default.
+            lookback: lookback.filter(|lookback| *lookback > Millis::ZERO),
+        }
+    }
+}
+
+/// The times of the first and the last of a query's consecutive failed requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failures {
+    pub(super) first: UnixMillis,
+    pub(super) last: UnixMillis,
+}
+
+/// Returns the last time at which the results of `expression` may be wrong because of an outage. `failures` are the
+/// requests that failed just before the server reported its `status`.
+pub(super) fn unreliable_until(
+    expression: &str,
+    status: ServerStatus,
+    failures: Option<Failures>,
+) -> UnixMillis {
+    let range = longest_range(expression).min(MAX_RANGE_WAIT);
+    let lookback = status.lookback.unwrap_or(DEFAULT_LOOKBACK);
+    // Repeated failures mean that the server may have missed scrapes, even if it has not restarted.
+    let repeated = failures.filter(|failures| failures.first < failures.last);
+    let after_failures = repeated.map_or(UnixMillis::ZERO, |failures| failures.last.plus(range));
+
+    // A server that does not report its start is assumed to have restarted after repeated failures.
+    let Some(started_at) = status.started_at.or(repeated.map(|failures| failures.last)) else {
+        return after_failures;
+    };
+    // The server's previous process took its last sample before this time.
+    let stopped_by = failures.map_or(started_at, |failures| failures.first.min(started_at));
+    let after_restart = started_at.plus(range).max(stopped_by.plus(lookback));
+    after_failures.max(after_restart)
+}
+
+/// Returns the longest period in brackets, as in `rate(jobs[5m])`.
+fn longest_range(expression: &str) -> Millis {
+    let ranges = expression
+        .split('[')
+        .skip(1)
+        .filter_map(|rest| parse_duration(rest.split([']', ':']).next()?.trim()));
+    ranges.max().unwrap_or(Millis::ZERO)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Failures, ServerStatus, UnixMillis, longest_range, unreliable_until};
+
+    #[test]
+    fn the_longest_range_includes_subqueries_and_no_character_class() {
+        let expressions =
+            ["sum(up)", "rate(a{id=~'[0-9]'}[1m]) / rate(b[90s])", "max_over_time(rate(a[1m])[1h:1m])"];
+        assert_eq!(
+            expressions.map(|expression| longest_range(expression).as_millis() / 1_000),
+            [0, 90, 3_600]
+        );
+    }
+
+    #[test]
+    fn results_are_unreliable_for_the_range_and_after_a_restart_for_the_lookback() {
+        let time = |seconds: u64| UnixMillis::new(seconds * 1_000);
+        for (case, expression, started_at, failures, expected) in [
+            ("a short restart", "sum(x)", Some(1_100), Some((1_000, 1_090)), 1_300),
+            ("a restart within one failure", "sum(x)", Some(1_005), Some((1_000, 1_000)), 1_300),
+            ("a long restart", "rate(x[2m])", Some(1_600), Some((1_000, 1_590)), 1_720),
+            ("a restart before the watcher's start", "sum(x)", Some(1_100), None, 1_400),
+            ("failures without a restart", "rate(x[2m])", Some(0), Some((1_000, 1_090)), 1_210),
+            ("failures of a server without a status", "sum(x)", None, Some((1_000, 1_090)), 1_300),
+            ("one failure of such a server", "rate(x[2m])", None, Some((1_000, 1_000)), 0),
+        ] {
+            let status = ServerStatus { started_at: started_at.map(time), lookback: None };
+            let failures = failures.map(|(first, last)| Failures { first: time(first), last: time(last) });
+            assert_eq!(unreliable_until(expression, status, failures), time(expected), "{case}");
+        }
+    }
+}
