@@ -4,7 +4,7 @@
 
 use axum::body::Bytes;
 
-use super::{handle::MonitorHandle, queue::Start, worker::MonitorTask};
+use super::{handle::MonitorHandle, queue::Start, warnings::LOG_TARGET, worker::MonitorTask};
 use crate::telemetry_log::{Event, Replay, TelemetryLog};
 use quorate_monitor::WindowResult;
 use quorate_types::UnixMillis;
@@ -42,6 +42,13 @@ impl MonitorTask {
                 log.replay(Replay { empty_monitor, started_at, reported_until, types, hints }).await
             {
                 self.monitor = replayed.monitor;
+                if reported_until.is_some_and(|until| started_at.since(until) > *self.lookback.borrow()) {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "this replica was down for longer than `longest_hold`; it may not count the first \
+                         value of a counter that appeared meanwhile, so check the engines for failures in that time"
+                    );
+                }
                 // These sources have partitions of their own, so their dropped requests are tracked
                 // separately.
                 for source in replayed.tenants {

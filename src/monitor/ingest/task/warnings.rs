@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use quorate_monitor::SourceCounts;
 use quorate_types::{Millis, UnixMillis};
 
-const LOG_TARGET: &str = "quorate::monitor::task";
+pub(super) const LOG_TARGET: &str = "quorate::monitor::task";
 
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
 const LOG_INTERVAL: Millis = Millis::from_secs(60);
