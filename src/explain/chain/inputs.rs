@@ -269,7 +269,13 @@ impl ChainWalk<'_> {
             let comparison = self.describe_met_condition();
             let held_ms = self.window_end().since(started).min(hold).as_millis();
             let held = Millis::from_secs(held_ms / 1000); // Rounded down to whole seconds.
-            let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
+            let mut detail =
+                format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
+            // A carried value keeps the timer running, but only a new sample completes it.
+            let is_due = self.window_end() >= started.plus(hold);
+            if is_due {
+                detail.push_str(", and a new sample must confirm it");
+            }
             return Obstacle::new(
                 Link::Condition,
                 StepState::Waiting,
@@ -277,7 +283,7 @@ impl ChainWalk<'_> {
                 "its condition must last",
                 detail,
             )
-            .until(Some(started.plus(hold)));
+            .until((!is_due).then_some(started.plus(hold)));
         }
         let detail =
             format!("reads {}; fires when: {}", self.describe_inputs(), describe_condition(self.policy));
