@@ -2,6 +2,10 @@
 //!
 //! Invariant: the number of requests is bounded, however many pools are full.
 
+mod occupancy;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
@@ -75,10 +79,12 @@ impl Queue {
 }
 
 impl PrefectReader {
-    /// Reads the load of every work pool, and the backlog of those that are full.
+    /// Reads the load of every work pool, and the backlog of those that are full, or were a moment ago.
     pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
         let listed: Vec<Queue> = self.read_all("/work_pools/filter", &json!({})).await?;
-        let full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
+        let limited = listed.iter().filter(|pool| pool.concurrency_limit.is_some() && !pool.is_paused);
+        let (mut full, with_free_slots): (Vec<_>, Vec<_>) = limited.partition(|pool| pool.is_full());
+        full.extend(self.select_recently_full(with_free_slots).await?);
         let backlogs = self.read_backlogs(&full, now).await?;
         // A pool is left out if the server does not count its active slots.
         let to_load = |pool: &Queue| {
@@ -88,7 +94,7 @@ impl PrefectReader {
                 used_slots: pool.active_slots?,
                 backlog: match backlogs.get(&pool.id) {
                     Some(backlog_if_read) => *backlog_if_read,
-                    // The pool is not full, or is paused, so nothing waits for one of its slots.
+                    // The pool has not been full, or is paused, so nothing waits for one of its slots.
                     None => Some(Backlog::default()),
                 },
             })
