@@ -63,12 +63,17 @@ pub(crate) fn list_changes(before: &[Incident], after: &[Incident], now: UnixMil
     let mut before = BTreeMap::from_iter(before.iter().map(|incident| (&incident.key, incident)));
     let mut events = Vec::new();
     for incident in after {
-        if before.remove(&incident.key).is_none_or(|earlier| earlier.urgency != incident.urgency) {
-            let change = match incident.urgency {
-                Urgency::Page => IncidentChange::Page,
-                Urgency::Warning => IncidentChange::Warning,
-            };
-            events.push(to_event(incident, change));
+        let earlier = before.remove(&incident.key);
+        if earlier.is_some_and(|earlier| earlier.urgency == incident.urgency) {
+            continue;
+        }
+        match incident.urgency {
+            Urgency::Page => events.push(to_event(incident, IncidentChange::Page)),
+            Urgency::Warning => {
+                // A page that becomes a warning has ended at its destinations.
+                events.extend(earlier.map(|page| to_event(page, IncidentChange::Ended)));
+                events.push(to_event(incident, IncidentChange::Warning));
+            }
         }
     }
     events.extend(before.into_values().map(|incident| to_event(incident, IncidentChange::Ended)));
