@@ -91,9 +91,21 @@ struct EngineFault {
     /// The newest description, while it is not healthy.
     message: Option<Message>,
     seen_at: Option<UnixMillis>,
+    /// Whether it comes from a backup, and no read has shown the fault since.
+    #[serde(default)]
+    is_restored: bool,
 }
 
 impl Incidents {
+    /// Marks every incident as coming from a backup. It may have ended since, so it is not sent until a read
+    /// shows it again. The marks are stored, and so outlast a restart.
+    pub(crate) fn mark_as_restored(&mut self) {
+        for fault in [&mut self.outage, &mut self.component, &mut self.failed_queries, &mut self.replica] {
+            fault.is_restored = true;
+        }
+        self.subjects.values_mut().for_each(Tracked::mark_as_restored);
+    }
+
     /// Updates the outage incident from one read of the engine. Returns the ending of its page, if that has
     /// ended.
     pub(crate) fn observe_engine(
@@ -213,7 +225,9 @@ impl Incidents {
         ];
         let to_incident = |kind: FaultKind, fault: &EngineFault| {
             let urgency = if fault.health.is_paging() { Urgency::Page } else { Urgency::Warning };
-            Some(incident(kind.key(name), urgency, Labels::named(name.to_string()), fault.message.clone()?))
+            let open =
+                incident(kind.key(name), urgency, Labels::named(name.to_string()), fault.message.clone()?);
+            Some(Incident { is_confirmed: !fault.is_restored, ..open })
         };
         faults.into_iter().filter_map(|(kind, fault)| to_incident(kind, fault)).collect()
     }
@@ -236,6 +250,9 @@ impl EngineFault {
     /// its page has just ended.
     fn observe(&mut self, fault: Option<Message>, page_after: Millis, now: UnixMillis) -> bool {
         let was_paging = self.health.is_paging();
+        if fault.is_some() {
+            self.is_restored = false;
+        }
         let input = match &fault {
             Some(message) => Input::Bad { age: now.since(message.since), page_after: Some(page_after) },
             None => Input::Good { lasts: LASTING_GOOD },

@@ -27,7 +27,7 @@ const WRITE_WAIT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Contents {
     version: u32,
-    /// Whether a restore has put the file here.
+    /// Whether a restore has put the file here, and the sender has not replaced its state since.
     #[serde(default)]
     is_restored: bool,
     sender: Value,
@@ -69,7 +69,8 @@ impl StateFile {
     pub fn mark_as_restored(directory: &Path) -> io::Result<()> {
         let path = directory.join(STATE_FILE);
         let Ok(contents) = read_contents(&path) else { return Ok(()) };
-        replace_private_file(&path, &serde_json::to_vec(&Contents { is_restored: true, ..contents })?)
+        let restored = Contents { is_restored: true, exit: None, ..contents };
+        replace_private_file(&path, &serde_json::to_vec(&restored)?)
     }
 
     #[must_use]
@@ -84,7 +85,7 @@ impl StateFile {
     }
 
     pub(crate) fn exit(&self) -> Option<Incident> {
-        if self.is_restored() { None } else { self.contents.exit.clone() }
+        self.contents.exit.clone()
     }
 
     pub(crate) fn take_delivery_state(&mut self) -> DeliveryState {
@@ -99,8 +100,10 @@ impl StateFile {
         delivery: DeliveryState,
         exit: Option<Incident>,
     ) -> bool {
+        // A process that fails to start saves only its exit, and the sender's state is still the backup's.
+        let is_restored = self.is_restored() && sender.is_none();
         let sender = sender.unwrap_or_else(|| self.contents.sender.take());
-        self.contents = Contents { version: VERSION, is_restored: false, sender, delivery, exit };
+        self.contents = Contents { version: VERSION, is_restored, sender, delivery, exit };
         // Start no write while an earlier one hangs: that could finish last, and restore old contents.
         if self.write.as_ref().is_some_and(|write| !write.is_finished()) {
             return false;
@@ -130,4 +133,23 @@ fn read_contents(path: &Path) -> io::Result<Contents> {
         return Err(io::Error::other(format!("its format {} is from a later release", contents.version)));
     }
     Ok(contents)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DeliveryState, StateFile, Value};
+
+    #[tokio::test]
+    async fn a_file_counts_as_restored_until_the_sender_replaces_its_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let save = async |sender| {
+            let mut file = StateFile::read(directory.path());
+            file.save(sender, DeliveryState::default(), None).await;
+            file.is_restored()
+        };
+        assert!(!save(Some(Value::from("in the backup"))).await);
+        StateFile::mark_as_restored(directory.path()).unwrap();
+        assert!(save(None).await);
+        assert!(!save(Some(Value::from("new"))).await);
+    }
 }

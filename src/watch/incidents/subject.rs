@@ -35,6 +35,9 @@ struct Open {
     announcement: Announcement,
     subject: Labels,
     message: Message,
+    /// Whether it comes from a backup, and no read has shown it since.
+    #[serde(default)]
+    is_restored: bool,
 }
 
 /// How people are notified of an incident at its present urgency.
@@ -126,7 +129,7 @@ impl Tracked {
         match (self.alerts.is_paging(), verdict.status) {
             (true, Status::Page) => self.set_open(Urgency::Page, announcement, observation),
             // A person has cleared the failed run. The page stays as it is until a run succeeds.
-            (true, _) => {}
+            (true, _) => self.open.iter_mut().for_each(|open| open.is_restored = false),
             (false, Status::Warning) => self.set_open(Urgency::Warning, announcement, observation),
             (false, _) => self.open = None,
         }
@@ -138,7 +141,10 @@ impl Tracked {
     /// Pages for a pipeline that has been unreadable for too long, unless it already pages for its runs.
     fn observe_unknown(&mut self, mut observation: Observation<'_>, now: UnixMillis) {
         self.reads = self.reads.after(Input::Unknown { page_after: Some(MIN_PAGING_UNKNOWN) }, now);
-        if self.reads.is_paging() && !self.alerts.is_paging() {
+        // A page from a backup is not sent without a verdict, so it must not hold this one back.
+        let is_withheld = |open: &Open| open.is_restored && open.announcement != Announcement::Dormant;
+        let pages_for_runs = self.alerts.is_paging() && !self.open.as_ref().is_some_and(is_withheld);
+        if self.reads.is_paging() && !pages_for_runs {
             observation.message.since = self.reads.since().unwrap_or(now);
             self.set_open(Urgency::Page, Announcement::Page, observation);
         }
@@ -161,6 +167,7 @@ impl Tracked {
     pub(super) fn to_incident(&self, key: &str) -> Option<Incident> {
         let open = self.open.as_ref()?;
         let mut incident = incident(key.to_owned(), open.urgency, open.subject.clone(), open.message.clone());
+        incident.is_confirmed = !open.is_restored;
         if open.announcement == Announcement::Dormant {
             incident.urgency = Urgency::Warning;
             incident.message.title += DORMANT_SUFFIX;
@@ -185,6 +192,12 @@ impl Tracked {
             Announcement::None => return None,
         }
         Some(incident)
+    }
+
+    pub(super) const fn mark_as_restored(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.is_restored = true;
+        }
     }
 
     /// Leaves a time in which nothing was read out of the delays.
@@ -214,7 +227,7 @@ impl Tracked {
         {
             message.since = message.since.min(open.message.since);
         }
-        self.open = Some(Open { urgency, announcement, subject, message });
+        self.open = Some(Open { urgency, announcement, subject, message, is_restored: false });
     }
 }
 

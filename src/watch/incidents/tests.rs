@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Endings, EngineName, EngineState, Finding, Incidents, Observation};
+use crate::history::{IncidentChange, list_changes};
 use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
 use quorate_pipelines::{Interval, Pause, Pipeline, Run, RunState, Settings, Trigger, judge};
 use quorate_types::UnixMillis;
@@ -75,6 +76,12 @@ impl World {
             format!("{first_start}{}{warning}", incident.key.split('@').next().unwrap())
         };
         incidents.map(describe).collect()
+    }
+
+    /// Returns the keys of the incidents that may be sent.
+    fn confirmed(&self) -> Vec<String> {
+        let incidents = self.incidents.to_deliver(&EngineName::default()).into_iter();
+        incidents.filter(|incident| incident.is_confirmed).map(|incident| incident.key).collect()
     }
 
     fn first_message(&self) -> Message {
@@ -248,4 +255,47 @@ fn an_old_failure_does_not_page_because_it_could_not_be_read_at_the_first_start(
     assert_eq!(world.read(later), NONE);
     world.unreadable.clear();
     assert_eq!(world.read(later + 1), [format!("+{ETL}?")]);
+}
+
+#[test]
+fn only_a_verdict_confirms_a_restored_page() {
+    let mut world = World::paging();
+    world.incidents.mark_as_restored();
+    for minute in 60..=63 {
+        world.read_engine(minute, EngineState::Unreadable(message("down", at(minute))));
+    }
+    assert_eq!(world.confirmed(), [DOWN]);
+
+    // The outage is now in a backup too, and a good read does not confirm it.
+    world.incidents.mark_as_restored();
+    assert_eq!(world.read_engine(64, EngineState::Working), [DOWN, ETL]);
+    world.unreadable.push("etl");
+    world.read(64);
+    assert_eq!(world.confirmed(), NONE);
+    world.unreadable.clear();
+    world.read(65);
+    assert_eq!(world.confirmed(), [ETL]);
+}
+
+#[test]
+fn a_restored_page_does_not_hide_that_its_pipeline_cannot_be_read() {
+    let mut world = World::paging();
+    world.incidents.mark_as_restored();
+    world.unreadable.push("etl");
+    for minute in 56..66 {
+        world.read(minute);
+        assert_eq!(world.confirmed(), NONE);
+    }
+    world.read(66);
+    assert_eq!(world.confirmed(), [ETL]);
+}
+
+#[test]
+fn the_history_shows_the_end_of_a_page_that_becomes_a_warning() {
+    let page = World::paging().incidents.list(&EngineName::default());
+    let warning = [Incident { urgency: Urgency::Warning, ..page[0].clone() }];
+    let changes =
+        |before, after| Vec::from_iter(list_changes(before, after, at(60)).iter().map(|event| event.change));
+    assert_eq!(changes(&page[..], &warning[..]), [IncidentChange::Ended, IncidentChange::Warning]);
+    assert_eq!(changes(&warning[..], &page[..]), [IncidentChange::Page]);
 }

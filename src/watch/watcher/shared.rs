@@ -34,8 +34,6 @@ const MIN_WORKING_TIME: Millis = Millis::from_secs(60);
 pub(super) struct SharedState {
     pub(super) pager: Pager,
     sender_id: String,
-    /// Whether the state comes from a backup.
-    is_restored: bool,
     routes: Vec<Route>,
     overrides: Vec<Override>,
     started: Stopwatch,
@@ -59,17 +57,13 @@ impl SharedState {
         let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
         let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
         let routes = delivery.routes().to_vec();
-        let is_restored = file.is_restored();
         let uptime = Millis::ZERO;
-        let first = Assessment {
-            state: serialize_state(&sender_id, &engines, &history),
-            ..assess(&engines, uptime, is_restored)
-        };
+        let first =
+            Assessment { state: serialize_state(&sender_id, &engines, &history), ..assess(&engines, uptime) };
         let pager = Pager::start(delivery, sender, file, first);
         Self {
             pager,
             sender_id,
-            is_restored,
             routes,
             overrides,
             started: Stopwatch::start(),
@@ -102,7 +96,7 @@ impl SharedState {
     }
 
     fn assess(&self, engines: &[Arc<Snapshot>]) -> Assessment {
-        let mut assessment = assess(engines, self.started.elapsed(), self.is_restored);
+        let mut assessment = assess(engines, self.started.elapsed());
         let has_lasted =
             |incident: &Incident| wall_clock().since(incident.message.since) >= MIN_WARNING_FAILURE;
         assessment.incidents.extend(lock(&self.query_incident).clone().filter(has_lasted));
@@ -258,18 +252,13 @@ impl SharedState {
 }
 
 /// Collects the engines' incidents for the pager, and decides whether the watcher is working, which lets the
-/// pager send its heartbeat. `is_restored` means that the stored state comes from a backup.
-fn assess(engines: &[Arc<Snapshot>], uptime: Millis, is_restored: bool) -> Assessment {
-    let mut incidents = Vec::new();
-    for engine in engines {
-        // A page from a backup may have ended since, so it is not sent until the engine has been read.
-        let has_been_read = !matches!(engine.latest, LatestRead::None);
-        let is_confirmed = has_been_read || !is_restored;
-        let open = engine.memory.incidents.to_deliver(&engine.name);
-        incidents.extend(open.into_iter().map(|incident| Incident { is_confirmed, ..incident }));
-    }
+/// pager send its heartbeat.
+fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
     Assessment {
-        incidents,
+        incidents: engines
+            .iter()
+            .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
+            .collect(),
         // An engine that cannot be read has its own page, so the heartbeat continues.
         is_working: uptime >= MIN_WORKING_TIME
             && engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),

@@ -63,6 +63,9 @@ impl WatchState {
                 state.engines.remove(&name);
             }
         }
+        if file.is_restored() {
+            state.engines.values_mut().for_each(|memory| memory.incidents.mark_as_restored());
+        }
         (file, state)
     }
 }
