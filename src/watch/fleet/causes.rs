@@ -33,6 +33,13 @@ impl Symptom {
             has_load_error: entry.definition.load_error.is_some(),
         })
     }
+
+    /// Returns whether a cause that was read for this symptom can be shown for `later`, until its own is read. A
+    /// failed run's error still applies when its warning becomes a page.
+    fn has_same_kind_of_cause(self, later: Self) -> bool {
+        let are_both_failures = self.has_failed_run && later.has_failed_run;
+        self == later || (are_both_failures && self.has_load_error == later.has_load_error)
+    }
 }
 
 impl Fleet {
@@ -49,13 +56,14 @@ impl Fleet {
         for (id, entry) in &mut self.entries {
             let symptom = Symptom::of(entry);
             if let Some((read_for, _)) = entry.cause_read
-                && Some(read_for) != symptom
+                && !symptom.is_some_and(|symptom| read_for.has_same_kind_of_cause(symptom))
             {
                 // The problem has changed, so the stored cause no longer explains it.
                 entry.cause_read = None;
                 entry.cause = Ok(None);
             }
-            let read_at = entry.cause_read.map(|(_, at)| at);
+            let read_for_this_symptom = entry.cause_read.filter(|(read_for, _)| Some(*read_for) == symptom);
+            let read_at = read_for_this_symptom.map(|(_, at)| at);
             let has_problem = symptom.is_some();
             let is_cause_fresh = read_at.is_some_and(|at| self.listed_at.since(at) < CAUSE_LIFETIME);
             if has_problem && !is_cause_fresh {
@@ -95,5 +103,19 @@ impl Fleet {
             entry.cause = cause;
             entry.cause_read = Symptom::of(entry).map(|symptom| (symptom, self.listed_at));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Reason, Symptom};
+
+    #[test]
+    fn the_error_of_a_failed_run_is_kept_when_its_warning_becomes_a_page() {
+        let warning = Symptom { reason: Reason::Failed, has_failed_run: true, has_load_error: false };
+        let page = Symptom { reason: Reason::PastDeadline, ..warning };
+        assert!(warning.has_same_kind_of_cause(page));
+        assert!(!warning.has_same_kind_of_cause(Symptom { has_failed_run: false, ..page }));
+        assert!(!warning.has_same_kind_of_cause(Symptom { has_load_error: true, ..page }));
     }
 }
