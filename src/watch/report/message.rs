@@ -377,12 +377,18 @@ impl EngineMessages<'_> {
     }
 }
 
-/// Returns `name` for a command that people copy, or a placeholder if it is unsafe in a shell or looks like a
-/// flag.
-fn name_for_command(name: &str) -> &str {
+/// Returns `name` for a command that people copy, in quotes if it has spaces. Returns a placeholder if it is
+/// unsafe in a shell or looks like a flag.
+fn name_for_command(name: &str) -> String {
     let is_plain =
-        name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
-    if is_plain && !name.starts_with('-') { name } else { "NAME" }
+        name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./ ".contains(character));
+    if !is_plain || name.starts_with('-') {
+        "NAME".to_owned()
+    } else if name.contains(' ') {
+        format!("'{name}'")
+    } else {
+        name.to_owned()
+    }
 }
 
 /// Returns the words for a pipeline's worst problem, which follow its name in a title.
@@ -444,5 +450,16 @@ fn split_cause(entry: &Entry, engine: EngineType) -> (Option<String>, Option<Str
         Ok(Some(Cause::Reported { summary, error })) => (Some(summary.clone()), error.clone()),
         Ok(Some(_)) => (words::describe_cause(entry), None),
         Ok(None) | Err(_) => (None, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::name_for_command;
+
+    #[test]
+    fn a_name_in_a_command_can_be_pasted_into_a_shell() {
+        let names = ["etl/prod", "Daily Sales/prod", "it's", "$(id)", "--all"];
+        assert_eq!(names.map(name_for_command), ["etl/prod", "'Daily Sales/prod'", "NAME", "NAME", "NAME"]);
     }
 }
