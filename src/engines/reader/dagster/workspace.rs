@@ -1,6 +1,6 @@
 //! Lists Dagster's schedules and sensors, and the code locations that do not load.
 //!
-//! Invariant: a tick that skipped on purpose owes no run.
+//! Invariant: a tick that skipped on purpose owes no run, and neither does a time before a schedule was changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::{
         Definition, DueTimes, Listing, bounded_labels,
         definition::{TriggerFailure, to_tag},
         time::from_seconds,
-        timetable::{RepeatedHour, Timetable},
+        timetable::{RepeatedHour, Timetable, first_due_after},
     },
 };
 use quorate_pipelines::Labels;
-use quorate_types::{UnixMillis, null_as_empty};
+use quorate_types::{Millis, UnixMillis, null_as_empty};
 
 #[derive(Deserialize)]
 struct WorkspaceData {
@@ -37,6 +37,8 @@ struct Workspace {
 #[derive(Deserialize)]
 struct LocationEntry {
     name: String,
+    /// When the web server last loaded the location, after a deploy, a reload or its own restart.
+    loaded: f64,
     /// It is absent while the location loads for the first time.
     location: Option<Location>,
 }
@@ -88,8 +90,10 @@ struct InstigatorState {
 
 #[derive(Deserialize)]
 struct ScheduleData {
-    /// When the schedule was last started or changed.
+    /// When the schedule was last started. A deploy that changes the schedule does not move it.
     start: Option<f64>,
+    /// The cron expressions that the schedule had at that time.
+    cron: String,
 }
 
 #[derive(Deserialize)]
@@ -107,13 +111,15 @@ impl DagsterReader {
         );
         let query = format!(
             "{{ workspace: workspaceOrError {{ ... on PythonError {{ message }} ... on Workspace {{
-               entries: locationEntries {{ name location: locationOrLoadError {{ __typename
+               entries: locationEntries {{ name loaded: updatedTimestamp
+                 location: locationOrLoadError {{ __typename
                  ... on PythonError {{ {ERROR_FIELDS} }}
                  ... on RepositoryLocation {{ repositories {{ name
                    jobs: pipelines {{ name tags {{ key value }} }}
                    schedules {{ name tags {{ key value }} job: pipelineName cron: cronSchedule zone: executionTimezone
                      state: scheduleState {{ status {ticks}
-                       schedule: typeSpecificData {{ ... on ScheduleData {{ start: startTimestamp }} }} }} }}
+                       schedule: typeSpecificData {{
+                         ... on ScheduleData {{ start: startTimestamp cron: cronSchedule }} }} }} }}
                    sensors {{ name kind: sensorType tags {{ key value }} targets {{ name: pipelineName }}
                      state: sensorState {{ status {ticks} }} }}
              }} }} }} }} }} }} }}"
@@ -127,11 +133,11 @@ impl DagsterReader {
         let mut pipelines = Vec::new();
         let mut load_errors = Vec::new();
         let mut blockers = Vec::new();
-        for LocationEntry { name, location } in self.read_workspace().await? {
+        for LocationEntry { name, loaded, location } in self.read_workspace().await? {
             match location {
                 Some(Location::RepositoryLocation { repositories }) => {
                     for repository in &repositories {
-                        pipelines.extend(repository.list_pipelines(&name, now));
+                        pipelines.extend(repository.list_pipelines(&name, from_seconds(loaded), now));
                         blockers.extend(repository.list_failing_sensors_without_jobs());
                     }
                 }
@@ -174,7 +180,7 @@ impl Tick {
 
 impl Repository {
     /// Returns one pipeline for each pair of a schedule or sensor and a job that it starts.
-    fn list_pipelines(&self, location: &str, now: UnixMillis) -> Vec<Definition> {
+    fn list_pipelines(&self, location: &str, loaded: UnixMillis, now: UnixMillis) -> Vec<Definition> {
         let mut pipelines = Vec::new();
         for instigator in self.schedules.iter().chain(&self.sensors) {
             for job in instigator.jobs() {
@@ -184,7 +190,7 @@ impl Repository {
                 let job_tags = self.jobs.iter().filter(|listed| listed.name == job).flat_map(|job| &job.tags);
                 // The schedule's or sensor's tags come last, so they take precedence over the job's.
                 let tags = job_tags.chain(&instigator.tags).map(|tag| to_tag(&tag.key, &tag.value));
-                pipelines.push(instigator.to_definition(names, bounded_labels(tags), now));
+                pipelines.push(instigator.to_definition(names, bounded_labels(tags), loaded, now));
             }
         }
         pipelines
@@ -237,7 +243,13 @@ impl Instigator {
         is_current.then(|| TriggerFailure { since: tick.time(), error })
     }
 
-    fn to_definition(&self, names: Names<'_>, tags: Vec<String>, now: UnixMillis) -> Definition {
+    fn to_definition(
+        &self,
+        names: Names<'_>,
+        tags: Vec<String>,
+        loaded: UnixMillis,
+        now: UnixMillis,
+    ) -> Definition {
         // A generated job's name means nothing to people.
         let name =
             if is_generated(names.job) { self.name.clone() } else { format!("{}/{}", names.job, self.name) };
@@ -249,34 +261,59 @@ impl Instigator {
             source: Some(bounded_text(names.location)),
             trigger_failure: self.failure(),
             created: self.started(),
-            due_times: self.due_times(now),
+            due_times: self.due_times(loaded, now),
             ..Definition::default()
         }
     }
 
     /// Returns a schedule's timetables, and the time after which a due time without a run counts as missed.
-    fn due_times(&self, now: UnixMillis) -> DueTimes {
+    /// `loaded` is when its code location was last loaded.
+    fn due_times(&self, loaded: UnixMillis, now: UnixMillis) -> DueTimes {
         let Some(cron) = &self.cron else { return DueTimes::Unknown };
-        // Several expressions come as the text of a Python list, such as `['0 1 * * *', '0 2 * * *']`. Split
-        // at the quotes, every second piece is an expression.
-        let expressions =
-            if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![&**cron] };
-        let to_timetable =
-            |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
-        let oldest_visible_tick = oldest_tick_time(now);
+        let timetables = self.parse_timetables(cron);
         let last_tick = self.state.ticks.first().map(Tick::time);
         let after = match last_tick.max(self.started()) {
-            // Nothing was missed up to the last tick or the schedule's start. Ticks older than the limit are
-            // not read.
-            Some(last_activity) => last_activity.max(oldest_visible_tick),
+            // Dagster does not record when a schedule was changed, but the change is no newer than the load.
+            Some(last_activity) if self.may_have_changed(&timetables) => last_activity.max(loaded),
+            // Nothing was missed up to the last tick or the schedule's start.
+            Some(last_activity) => last_activity,
             // The daemon has not seen the schedule yet.
             None => now,
         };
-        DueTimes::SinceLastRun {
-            timetables: expressions.into_iter().filter_map(to_timetable).collect(),
-            after,
-        }
+        // Ticks older than the limit are not read, so they cannot be missed.
+        DueTimes::SinceLastRun { timetables, after: after.max(oldest_tick_time(now)) }
     }
+
+    /// Returns whether a schedule may have had other due times than `timetables` at its last tick, or at its start
+    /// if it has had no tick since.
+    fn may_have_changed(&self, timetables: &[Timetable]) -> bool {
+        let cron_at_start = self.state.schedule.as_ref().map(|schedule| &schedule.cron);
+        let replaced_cron = cron_at_start.filter(|cron| Some(*cron) != self.cron.as_ref());
+        let last_tick = self.state.ticks.first().map(Tick::time);
+        let Some(tick) = last_tick.filter(|tick| Some(*tick) >= self.started()) else {
+            return replaced_cron.is_some();
+        };
+        // A tick that both expressions have, as after a time was added, can be from before the change.
+        let fits_replaced_cron =
+            replaced_cron.is_some_and(|cron| is_due_at(&self.parse_timetables(cron), tick));
+        // Dagster keeps no earlier time zone, so only the tick's time shows a change of the zone.
+        fits_replaced_cron || !is_due_at(timetables, tick)
+    }
+
+    /// Parses one or several cron expressions in the schedule's time zone, and leaves out the unsupported ones.
+    fn parse_timetables(&self, cron: &str) -> Vec<Timetable> {
+        // Several expressions come as the text of a Python list, such as `['0 1 * * *', '0 2 * * *']`. Split
+        // at the quotes, every second piece is an expression.
+        let expressions =
+            if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![cron] };
+        let to_timetable =
+            |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
+        expressions.into_iter().filter_map(to_timetable).collect()
+    }
+}
+
+fn is_due_at(timetables: &[Timetable], time: UnixMillis) -> bool {
+    first_due_after(timetables, time.minus(Millis::new(1))) == Some(time)
 }
 
 /// Adds the location to the names that several pipelines have.
@@ -286,5 +323,41 @@ fn qualify_repeated_names(pipelines: &mut [Definition]) {
     let repeated = BTreeSet::from_iter(names.filter(|name| !seen.insert(name.clone())));
     for pipeline in pipelines.iter_mut().filter(|pipeline| repeated.contains(&pipeline.labels.name)) {
         pipeline.labels.name = bounded_text(&pipeline.id.replace("/__repository__/", "/"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DueTimes, Instigator, first_due_after, from_seconds, json};
+
+    const HOUR: f64 = 3_600.0;
+    const AT_THREE: &str = "0 3 * * *";
+
+    /// Checks the first owed hour of a schedule that was started at hour 0 with [`AT_THREE`], and now has
+    /// `cron` and `zone`. Its location was loaded at hour 20.
+    fn check_first_owed_hour(cron: &str, zone: &str, last_tick_hour: Option<f64>, expected_hour: f64) {
+        let ticks = Vec::from_iter(last_tick_hour.map(|hour| json!({ "timestamp": hour * HOUR })));
+        let state =
+            json!({ "status": "RUNNING", "schedule": { "start": 0.0, "cron": AT_THREE }, "ticks": ticks });
+        let schedule = json!({ "name": "s", "tags": [], "cron": cron, "zone": zone, "state": state });
+        let schedule: Instigator = serde_json::from_value(schedule).expect("it is a schedule");
+        let due_times = schedule.due_times(from_seconds(20.0 * HOUR), from_seconds(21.0 * HOUR));
+        let DueTimes::SinceLastRun { timetables, after } = due_times else { panic!("it has a cron") };
+        let expected = from_seconds(expected_hour * HOUR);
+        assert_eq!(first_due_after(&timetables, after), Some(expected), "{cron} in {zone}");
+    }
+
+    #[test]
+    fn a_changed_schedule_owes_nothing_from_before_its_deploy() {
+        check_first_owed_hour("0 6 * * *", "UTC", Some(3.0), 30.0);
+        check_first_owed_hour("0 6 * * *", "UTC", None, 30.0);
+        check_first_owed_hour("0 3,6 * * *", "UTC", Some(3.0), 27.0);
+        check_first_owed_hour(AT_THREE, "Etc/GMT+5", Some(3.0), 32.0);
+    }
+
+    #[test]
+    fn a_reload_hides_no_missed_run_of_a_schedule_that_has_not_changed_since_its_last_tick() {
+        check_first_owed_hour(AT_THREE, "UTC", None, 3.0);
+        check_first_owed_hour("0 6,9 * * *", "UTC", Some(6.0), 9.0);
     }
 }
