@@ -23,10 +23,13 @@ use crate::{
     percent_encode_value,
 };
 use quorate_pipelines::{Run, Runs};
+use quorate_runtime::http::client::has_ambiguous_login;
 use quorate_types::UnixMillis;
 
 /// The fields of an error that [`PythonError`] reads.
 const ERROR_FIELDS: &str = "message causes { message }";
+/// The name of a code location's repository, unless its code defines repositories with `@repository`.
+const DEFAULT_REPOSITORY: &str = "__repository__";
 
 #[derive(Debug)]
 pub(super) struct DagsterReader {
@@ -128,11 +131,7 @@ impl Reader for DagsterReader {
         if let Some(run) = run {
             return Some(format!("{interface}/runs/{}", percent_encode_value(run)));
         }
-        let names = Names::of(pipeline);
-        let [repository, location, trigger] =
-            [names.repository, names.location, names.trigger].map(percent_encode_value);
-        let kind = if names.is_schedule { "schedules" } else { "sensors" };
-        Some(format!("{interface}/locations/{repository}@{location}/{kind}/{trigger}"))
+        Some(Names::of(pipeline).link(interface))
     }
 }
 
@@ -166,6 +165,22 @@ impl<'a> Names<'a> {
         [self.location, self.repository, self.job, self.trigger].join("/")
     }
 
+    /// Returns a link to its schedule or sensor in the web interface, or else to the list of all of them.
+    ///
+    /// It avoids an `@` wherever that would be changed on its way to a person. Dagster does not accept `%40` for it.
+    fn link(&self, interface: &str) -> String {
+        let [repository, location, trigger] =
+            [self.repository, self.location, self.trigger].map(percent_encode_value);
+        let kind = if self.is_schedule { "schedules" } else { "sensors" };
+        if repository == DEFAULT_REPOSITORY {
+            return format!("{interface}/locations/{location}/{kind}/{trigger}");
+        }
+        let link = format!("{interface}/locations/{repository}@{location}/{kind}/{trigger}");
+        // Printed output hides `host:3000/...@` as a possible login, and chat messages escape `_@` as a mention.
+        let would_be_changed = has_ambiguous_login(&link) || repository.ends_with('_');
+        if would_be_changed { format!("{interface}/automation") } else { link }
+    }
+
     /// Returns the `InstigationSelector` of its schedule or sensor.
     fn selector(&self) -> Value {
         json!({ "repositoryLocationName": self.location, "repositoryName": self.repository, "name": self.trigger })
@@ -176,5 +191,25 @@ impl PythonError {
     /// Returns the innermost error, because Dagster wraps those of users' code.
     fn root_cause(&self) -> String {
         bounded_text(&self.causes.last().unwrap_or(self).message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Names;
+    use quorate_runtime::http::client::without_logins;
+
+    #[test]
+    fn a_link_survives_the_removal_of_logins_and_the_escaping_of_mentions() {
+        for (interface, repository, path) in [
+            ("http://host:3000", "__repository__", "locations/defs.py/schedules/weekly"),
+            ("https://host", "etl", "locations/etl@defs.py/schedules/weekly"),
+            ("http://host:3000", "etl", "automation"),
+            ("https://host", "etl_", "automation"),
+        ] {
+            let names =
+                Names { location: "defs.py", repository, job: "job", trigger: "weekly", is_schedule: true };
+            assert_eq!(without_logins(&names.link(interface)), format!("{interface}/{path}"));
+        }
     }
 }
