@@ -22,6 +22,8 @@ use quorate_pipelines::{Run, RunState, Runs, Trigger};
 use quorate_types::UnixMillis;
 
 const PAGE_SIZE: usize = 100;
+/// How many pages of a run's log are searched for its failure. Each is a request that delays the verdict.
+const MAX_LOG_PAGES: usize = 10;
 const RUN_FIELDS: &str =
     "runId rootRunId jobName status creationTime startTime endTime updateTime tags { key value }
     origin: repositoryOrigin { repository: repositoryName location: repositoryLocationName }";
@@ -184,16 +186,15 @@ impl DagsterReader {
         let filter = json!({ "tags": [{ "key": "dagster/root_run_id", "value": id }] });
         let retries = self.list_attempts(&filter, None).await?;
         let latest_attempt = retries.first().map_or(id, |attempt| &attempt.run_id);
-        let query = format!(
-            "query ($id: ID!) {{ run: runOrError(runId: $id) {{ ... on Run {{ status
-               log: eventConnection(limit: 1000) {{ events {{
-                 ... on ExecutionStepFailureEvent {{ step: stepKey error {{ {ERROR_FIELDS} }} }}
-                 ... on RunFailureEvent {{ message error {{ {ERROR_FIELDS} }} }} }} }} }} }} }}"
-        );
-        let ExplainedData { run } = self.query(&query, json!({ "id": latest_attempt })).await?;
+        let mut run = self.read_log_page(latest_attempt, None).await?;
+        for _ in 1..MAX_LOG_PAGES {
+            if !run.log.has_more || run.log.events.iter().any(Event::is_failure) {
+                break;
+            }
+            run = self.read_log_page(latest_attempt, Some(&run.log.cursor)).await?;
+        }
         // Later failures often follow from the first.
-        let failure =
-            run.log.events.into_iter().find(|event| event.step.is_some() || event.message.is_some());
+        let failure = run.log.events.into_iter().find(Event::is_failure);
         let status = format!("the run has the status {}", bounded_text(&run.status));
         let Some(Event { step, message, error }) = failure else {
             return Ok(Some(Cause::Reported { summary: status, error: None }));
@@ -201,6 +202,17 @@ impl DagsterReader {
         let summary = step.map_or(status, |step| format!("step {} failed", bounded_text(&step)));
         let error = error.as_ref().map(PythonError::root_cause).or(message.as_deref().map(bounded_text));
         Ok(Some(Cause::Reported { summary, error }))
+    }
+
+    /// Returns an attempt's status, and the next 1,000 events of its log after `cursor`.
+    async fn read_log_page(&self, id: &str, cursor: Option<&str>) -> Result<ExplainedRun, RequestError> {
+        let query = format!(
+            "query ($id: ID!, $cursor: String) {{ run: runOrError(runId: $id) {{ ... on Run {{ status
+               log: eventConnection(afterCursor: $cursor, limit: 1000) {{ cursor hasMore events {{
+                 ... on ExecutionStepFailureEvent {{ step: stepKey error {{ {ERROR_FIELDS} }} }}
+                 ... on RunFailureEvent {{ message error {{ {ERROR_FIELDS} }} }} }} }} }} }} }}"
+        );
+        Ok(self.query::<ExplainedData>(&query, json!({ "id": id, "cursor": cursor })).await?.run)
     }
 }
 
@@ -239,8 +251,11 @@ struct ExplainedRun {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct EventLog {
     events: Vec<Event>,
+    cursor: String,
+    has_more: bool,
 }
 
 /// An event that is not a failure has none of these fields.
@@ -249,6 +264,12 @@ struct Event {
     step: Option<String>,
     message: Option<String>,
     error: Option<PythonError>,
+}
+
+impl Event {
+    const fn is_failure(&self) -> bool {
+        self.step.is_some() || self.message.is_some()
+    }
 }
 
 fn repository_tag(names: Names<'_>) -> Value {
@@ -365,5 +386,33 @@ impl Attempt {
             Some(ended) if self.tag("dagster/will_retry") != Some("true") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::{Json, Router};
+
+    use super::{Cause, DagsterReader, Value, json};
+    use crate::{
+        connection::{Connection, Login, StoredCredentials, Transport},
+        testing::{LIMITS, serve},
+    };
+
+    #[tokio::test]
+    async fn a_failure_is_found_after_the_first_page_of_the_log() {
+        let dagster = Router::new().fallback(async |Json(request): Json<Value>| {
+            let is_second_page = request["variables"]["cursor"] == "second";
+            let event = if is_second_page { json!({ "step": "load" }) } else { json!({}) };
+            let log = json!({ "events": [event], "cursor": "second", "hasMore": !is_second_page });
+            Json(json!({ "data": { "runs": { "results": [] }, "run": { "status": "FAILURE", "log": log } } }))
+        });
+        let transport = Transport::new(serve(dagster).await, LIMITS);
+        let credentials = Arc::new(StoredCredentials::new(Login::Anonymous, None));
+        let reader = DagsterReader::new(Connection::new(transport, credentials));
+        let cause = reader.explain_run("run").await.expect("the server responds");
+        assert_eq!(cause, Some(Cause::Reported { summary: "step load failed".to_owned(), error: None }));
     }
 }
