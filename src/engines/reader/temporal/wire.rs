@@ -18,6 +18,10 @@ use crate::{
 use quorate_pipelines::{Labels, Run, RunState, Runs, Trigger};
 use quorate_types::UnixMillis;
 
+/// The value of a setting that a payload codec has encoded, or that is not text. No setting accepts it, so it is
+/// quoted in the warning about an invalid tag.
+const UNREADABLE_SETTING: &str = "(encoded or not text; set it in [[pipeline]] instead)";
+
 /// One page of Schedules or of workflow executions. Temporal leaves out what is empty.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -113,6 +117,15 @@ struct Payloads {
 }
 
 impl Payloads {
+    /// Returns a field of a memo as a tag. An unreadable field is left out, unless it is meant as a setting.
+    fn tag(&self, key: &str) -> Option<String> {
+        let is_setting = to_tag(key, "").trim().to_lowercase().starts_with("quorate:");
+        match self.text(key) {
+            Some(value) => Some(to_tag(key, &value)),
+            None => is_setting.then(|| to_tag(key, UNREADABLE_SETTING)),
+        }
+    }
+
     /// Returns a field as text. The HTTP API can send plain JSON, and the web interface sends JSON in Base64.
     fn text(&self, key: &str) -> Option<String> {
         let field = self.fields.get(key)?;
@@ -131,7 +144,7 @@ impl Payloads {
 impl Schedule {
     pub(in crate::reader) fn into_definition(self) -> Definition {
         let Self { schedule_id, memo, info } = self;
-        let tags = memo.fields.keys().filter_map(|key| Some(to_tag(key, &memo.text(key)?)));
+        let tags = memo.fields.keys().filter_map(|key| memo.tag(key));
         // The list does not show the policy `pauseOnFailure`, but only its effect.
         let is_paused_by_failure = info.paused && info.notes.starts_with("paused due to workflow");
         Definition {
@@ -259,5 +272,26 @@ fn to_state(status: &str, ended: UnixMillis) -> RunState {
         "COMPLETED" => RunState::Succeeded { ended },
         "FAILED" | "CANCELED" | "TERMINATED" | "TIMED_OUT" => RunState::Failed { ended },
         _ => RunState::Open,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Schedule;
+    use quorate_pipelines::Settings;
+
+    #[test]
+    fn a_setting_that_a_codec_has_encoded_is_reported_as_invalid() {
+        let encrypted = json!({ "metadata": { "encoding": "YmluYXJ5L2VuY3J5cHRlZA==" }, "data": "AAEC" });
+        let fields = json!({ "quorate/deadline": encrypted, "quorate/ignore": encrypted, "team": encrypted });
+        let schedule = json!({ "scheduleId": "etl", "memo": { "fields": fields } });
+        let schedule: Schedule = serde_json::from_value(schedule).expect("it is a Schedule");
+        let labels = schedule.into_definition().labels;
+        let (settings, invalid) = Settings::for_pipeline(&labels, &[]);
+        assert_eq!(settings, Settings::default());
+        assert_eq!((labels.tags.len(), invalid.len()), (2, 2));
+        assert!(invalid.iter().all(|tag| tag.to_string().contains("[[pipeline]]")), "{invalid:?}");
     }
 }
