@@ -17,11 +17,15 @@ use rustls::{
 };
 
 use super::settings::ClientSettingsError;
+use crate::text_file::to_utf8;
+
+/// The advice for the connections that have no setting for a CA file, such as those to the destinations of pages.
+const WITHOUT_CA_SETTING: &str = "If this connection has no such setting, add that certificate to the system's trust store, or to the bundle that SSL_CERT_FILE names";
 
 #[derive(Clone, Debug)]
 pub struct TrustStore {
     authorities: RootCertStore,
-    /// The certificates from the user's file. A server may present one of them as its own.
+    /// The trusted certificates themselves. A server may present one of them as its own.
     listed: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -39,7 +43,8 @@ impl TrustStore {
     pub(super) fn from_file(path: &Path) -> Result<Self, ClientSettingsError> {
         let pem = std::fs::read(path)
             .map_err(|error| ClientSettingsError::Unreadable { path: path.to_owned(), error })?;
-        Self::from_pem(&pem).map_err(|why| ClientSettingsError::NoCertificate { path: path.to_owned(), why })
+        Self::from_pem(&to_utf8(pem))
+            .map_err(|why| ClientSettingsError::NoCertificate { path: path.to_owned(), why })
     }
 
     /// Loads the certificates in PEM text. The error is the parser's message, or `None` if there are none.
@@ -56,8 +61,14 @@ impl TrustStore {
     /// Loads the system's CA certificates. If there are none, no server is trusted.
     #[must_use]
     pub fn from_system() -> Self {
+        Self::from_bundle(rustls_native_certs::load_native_certs().certs)
+    }
+
+    /// Trusts a system's certificates, and skips those that cannot be parsed.
+    fn from_bundle(certificates: Vec<CertificateDer<'static>>) -> Self {
         let mut store = Self::empty();
-        store.authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        store.authorities.add_parsable_certificates(certificates.iter().cloned());
+        store.listed = certificates;
         store
     }
 
@@ -80,7 +91,7 @@ impl TrustStore {
             self.algorithms.all,
         ) {
             // A self-signed certificate is often marked as a CA, which webpki refuses for a server. Accept it
-            // if the user's CA file contains this very certificate.
+            // if the CA file or the system's trust store contains this very certificate.
             Err(error)
                 if is_marked_as_ca(&error) && self.listed.iter().any(|listed| listed == end_entity) =>
             {
@@ -179,12 +190,13 @@ pub fn explain(error: &Error) -> String {
     let remedy = match error {
         // The library's message would not help here, so it is left out.
         _ if is_marked_as_ca(error) => {
-            return "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file, after getting it from the server's administrator"
-                .to_owned();
+            return format!(
+                "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file, after getting it from the server's administrator. {WITHOUT_CA_SETTING}"
+            );
         }
-        Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "pass the issuing CA's certificate as the CA file, and make the server send its intermediate certificates"
-        }
+        Error::InvalidCertificate(UnknownIssuer | BadSignature) => &format!(
+            "make the server send its intermediate certificates, and pass the issuing CA's certificate as the CA file. {WITHOUT_CA_SETTING}"
+        ),
         Error::InvalidCertificate(
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
         ) => "renew the certificate, or correct this machine's clock",
@@ -200,4 +212,48 @@ pub fn explain(error: &Error) -> String {
         _ => "check the URL, and any proxy in between",
     };
     format!("{error}; {remedy}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::pki_types::pem::PemObject as _;
+
+    use super::{CertificateDer, CertificateError, TrustStore, UnixTime, explain};
+
+    /// A certificate from `openssl req -x509`, which marks it as a CA. It is valid from 2027 to 2126.
+    const SELF_SIGNED: &str = "-----BEGIN CERTIFICATE-----
+MIIBLjCB4aADAgECAhQ52tTWe6dmtAG+ir5vkuUUcxfwcjAFBgMrZXAwDDEKMAgG
+A1UEAwwBYTAgFw0yNzAxMDUyMDE5MDhaGA8yMTI2MTIxMjIwMTkwOFowDDEKMAgG
+A1UEAwwBYTAqMAUGAytlcAMhAAjiN7AR2LRw/qbatj7PFZoQ0f4+fdmQPF++bpjK
+99ZVo1MwUTAdBgNVHQ4EFgQUQWAuqXsh90vYqs7DTWOXEHhIWp0wHwYDVR0jBBgw
+FoAUQWAuqXsh90vYqs7DTWOXEHhIWp0wDwYDVR0TAQH/BAUwAwEB/zAFBgMrZXAD
+QQCHne4ekZcxpJbGh4bD1eadEjudByusPL6L6LiNNnv+po/94ITz562A4Wjb5EF3
+DfgiEi4fK+4AhfAU1V+UJi8C
+-----END CERTIFICATE-----
+";
+
+    #[test]
+    fn a_self_signed_server_is_trusted_once_the_system_lists_it_as_the_error_advises() {
+        let certificate = CertificateDer::from_pem_slice(SELF_SIGNED.as_bytes()).expect("it is PEM");
+        let in_2033 = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
+        let verify = |bundle| TrustStore::from_bundle(bundle).verify_issuer(&certificate, &[], in_2033);
+        assert_eq!(verify(vec![certificate.clone()]), Ok(()));
+        let unlisted = verify(Vec::new()).expect_err("nothing is trusted");
+        for error in [unlisted, CertificateError::UnknownIssuer.into()] {
+            assert!(explain(&error).contains("SSL_CERT_FILE"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_ca_file_may_be_saved_by_a_windows_editor() {
+        let text = format!("\u{feff}{}", SELF_SIGNED.replace('\n', "\r\n"));
+        let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        for bytes in [text.into_bytes(), utf16] {
+            std::fs::write(file.path(), bytes).expect("it is writable");
+            TrustStore::from_file(file.path()).expect("it holds a certificate");
+        }
+    }
 }
