@@ -33,6 +33,15 @@ pub(crate) struct Response {
     pub(crate) retry_after: Option<Duration>,
 }
 
+/// What a successful response to a request may contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SuccessBody {
+    /// Webhooks and heartbeat URLs belong to many products, so any body is accepted.
+    Any,
+    /// The service's API never sends a web page, so one comes from a proxy that did not forward the request.
+    NoWebPage,
+}
+
 impl Address {
     /// Parses an `http://` or `https://` URL. A login in it is sent with basic authentication.
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -56,6 +65,7 @@ impl Address {
         client: &HttpClient,
         body: Option<String>,
         secret: Option<&str>,
+        expected: SuccessBody,
     ) -> Response {
         let mut headers = HeaderMap::new();
         if let Some(login) = &self.authorization {
@@ -69,9 +79,10 @@ impl Address {
         };
         match client.send(method, &self.url, headers, body.unwrap_or_default().into(), RESPONSE_LIMITS).await
         {
-            Ok(response) => {
-                Response { outcome: self.judge(&response, secret), retry_after: response.retry_after }
-            }
+            Ok(response) => Response {
+                outcome: self.judge(&response, secret, expected),
+                retry_after: response.retry_after,
+            },
             Err(error) => {
                 let error = error_chain(&error.with_address("the destination"));
                 Response { outcome: Outcome::Failed(error), retry_after: None }
@@ -80,8 +91,12 @@ impl Address {
     }
 
     /// Classifies a response, and describes a failure without revealing the URL or `secret`.
-    fn judge(&self, response: &HttpResponse, secret: Option<&str>) -> Outcome {
+    fn judge(&self, response: &HttpResponse, secret: Option<&str>, expected: SuccessBody) -> Outcome {
         if response.status.is_success() {
+            if expected == SuccessBody::NoWebPage && response.body.trim_ascii_start().starts_with(b"<") {
+                let error = "it responded with a web page, so check its URL and any sign-in proxy before it";
+                return Outcome::Failed(error.to_owned());
+            }
             return Outcome::Delivered;
         }
         let mut error = format!("it responded with {}", response.status);
@@ -117,7 +132,19 @@ impl fmt::Debug for Address {
 
 #[cfg(test)]
 mod tests {
-    use super::Address;
+    use super::{Address, HttpResponse, Outcome, StatusCode, SuccessBody};
+
+    #[test]
+    fn a_sign_in_page_in_place_of_an_api_is_no_delivery() {
+        let address = Address::parse("https://alerts.example").unwrap();
+        let is_delivered = |body: &'static str, expected| {
+            let response = HttpResponse { status: StatusCode::OK, body: body.into(), retry_after: None };
+            matches!(address.judge(&response, None, expected), Outcome::Delivered)
+        };
+        assert!(!is_delivered("\n<!DOCTYPE html><title>Sign in</title>", SuccessBody::NoWebPage));
+        assert!(is_delivered("", SuccessBody::NoWebPage));
+        assert!(is_delivered("<html>ok</html>", SuccessBody::Any));
+    }
 
     #[test]
     fn a_login_moves_from_the_url_into_a_header() {

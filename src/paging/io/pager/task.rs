@@ -14,7 +14,13 @@ use tokio::{
 };
 
 use super::{Shared, lock};
-use crate::{PagerSettings, Sender, StateFile, Text, address::Response, own_incidents, wire};
+use crate::{
+    PagerSettings, Sender, StateFile, Text,
+    address::{Response, SuccessBody},
+    own_incidents,
+    settings::Service,
+    wire,
+};
 use quorate_paging::{Ending, Incident, Notification, Outcome};
 use quorate_runtime::{
     clock::steady_clock,
@@ -172,8 +178,14 @@ impl DeliveryTask {
             let client = self.client.clone();
             let receiver = receiver.clone();
             self.requests.spawn(async move {
-                let response =
-                    receiver.address.send(&client, Some(body), receiver.routing_key.as_deref()).await;
+                let expected = match receiver.service {
+                    Service::PagerDuty | Service::Alertmanager => SuccessBody::NoWebPage,
+                    Service::Slack | Service::Teams => SuccessBody::Any,
+                };
+                let response = receiver
+                    .address
+                    .send(&client, Some(body), receiver.routing_key.as_deref(), expected)
+                    .await;
                 Finished { index, attempt, sent, response }
             });
         }
@@ -216,7 +228,7 @@ impl DeliveryTask {
         self.heartbeats.spawn(async move {
             let body = None;
             let secret = None;
-            let response = address.send(&client, body, secret).await;
+            let response = address.send(&client, body, secret, SuccessBody::Any).await;
             if let Outcome::Failed(error) | Outcome::Rejected(error) = response.outcome {
                 tracing::warn!(target: LOG_TARGET, error, "cannot call the heartbeat URL");
             }
