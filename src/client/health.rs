@@ -11,6 +11,8 @@ use quorate_explain::problems::{
 };
 use quorate_types::{CommitteeSize, UnixMillis};
 
+const STARTING: &str = "running, but still starting: it has not seen all senders yet";
+
 #[derive(Debug)]
 pub struct Health {
     pub level: ServiceLevel,
@@ -75,6 +77,15 @@ impl Health {
         replica_problems.all(|problem| problem.level() == ServiceLevel::Full)
     }
 
+    /// Returns whether a replica is starting, and nothing lowers the level except policies that lack data.
+    fn is_only_starting(&self) -> bool {
+        let mut causes = self.iter().filter(|problem| problem.level() != ServiceLevel::Full).peekable();
+        let has_cause = causes.peek().is_some();
+        self.caveat == Some(STARTING)
+            && has_cause
+            && causes.all(|problem| problem.kind == ProblemKind::PolicyBlind)
+    }
+
     /// Returns the overall health in one line.
     #[must_use]
     pub fn headline(&self) -> &'static str {
@@ -83,6 +94,9 @@ impl Health {
             (ServiceLevel::Blind, _) => "blind: telemetry is missing",
             (ServiceLevel::Degraded | ServiceLevel::Full, Some(Severity::Page)) => {
                 "degraded: a problem needs a person now"
+            }
+            (ServiceLevel::Degraded, _) if self.is_only_starting() => {
+                "degraded: quorate is starting, and its policies need about two minutes to get complete data"
             }
             (ServiceLevel::Degraded, _) => "degraded: the loop runs, but something is unavailable",
             (ServiceLevel::Full, Some(Severity::Warning)) => "running, but something needs attention",
@@ -140,7 +154,7 @@ fn merge_problem_lists(
 /// Returns a headline if a cluster without problems still protects nothing.
 fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&'static str> {
     if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
-        Some("running, but still starting: it has not seen all senders yet")
+        Some(STARTING)
     } else if answered.iter().all(|(_, status)| status.policies.count == 0) {
         Some("running, but it has no policies, so it acts on nothing")
     } else if answered.iter().all(|(line, _)| line.can_page == Some(false)) {
@@ -251,4 +265,24 @@ pub fn firing_policies(status: &StatusSnapshot) -> impl Iterator<Item = &str> {
         .iter()
         .filter(|finding| !["capacity", "unconfirmed", "disputed"].contains(&finding.symptom.as_str()));
     findings.filter_map(|finding| finding.policy.as_deref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Health, MergedProblem, Problem, ProblemKind, STARTING, ServiceLevel, Subject};
+
+    #[test]
+    fn only_blind_policies_are_explained_by_a_start() {
+        let is_explained = |caveat, kinds: &[ProblemKind]| {
+            let to_problem = |kind: &ProblemKind| MergedProblem {
+                problem: Problem::new(*kind, Subject::Policy("backlog".to_owned()), ""),
+                reported_by: 1,
+            };
+            let problems = kinds.iter().map(to_problem).collect();
+            Health { level: ServiceLevel::Degraded, problems, caveat }.headline().contains("is starting")
+        };
+        assert!(is_explained(Some(STARTING), &[ProblemKind::PolicyBlind]));
+        assert!(!is_explained(None, &[ProblemKind::PolicyBlind]));
+        assert!(!is_explained(Some(STARTING), &[ProblemKind::PolicyBlind, ProblemKind::NotRestored]));
+    }
 }

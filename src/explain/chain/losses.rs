@@ -514,9 +514,9 @@ impl<'a> ChainWalk<'a> {
             Loss::Unknown { .. } => blocked(
                 "unknown",
                 "its reading is unknown",
-                format!("too few replicas have complete data for {series}"),
+                format!("the data for {series} is incomplete"),
             )
-            .next("`quorate status --details` names the source and the cause"),
+            .next("after a start, wait two minutes; otherwise `quorate status --details` names the source and the cause"),
             Loss::Imprecise => self.undecided(),
             Loss::Uncounted => blocked(
                 "no_samples",
