@@ -358,6 +358,7 @@ fn write_agent_file(directory: &TeamDirectory, engine: Option<Table>) -> Result<
         root_file = "root.json"
         key_file = "agent.key"
         state_dir = "agent"
+        owner = PARTY
     };
     if let Some(engine) = engine {
         keys.extend(toml! { engine = [engine] });
