@@ -287,7 +287,11 @@ fn changing_policies_by_target(genesis: &Genesis) -> BTreeMap<&TargetId, BTreeSe
 impl fmt::Display for TemplateCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, instances, in_shadow, gained, lost } = self;
-        write!(f, "policy {policy}: instances: {instances}, in shadow mode: {in_shadow}")?;
+        let noun = if *instances == 1 { "target" } else { "targets" };
+        write!(f, "policy {policy} covers {instances} {noun}")?;
+        if *in_shadow > 0 {
+            write!(f, ", {in_shadow} in shadow mode")?;
+        }
         for (change, targets) in [("new", gained), ("gone", lost)] {
             if !targets.is_empty() {
                 write!(f, "; {} {change} ({})", targets.len(), format_truncated_names(targets))?;

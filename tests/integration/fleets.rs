@@ -230,7 +230,7 @@ async fn start_cluster_for_agent_check(home: &Path, count: usize) -> ManualClust
     generate_secret_key(&home.join("other.key")).expect("the test has write access");
     let agent = Digest::from_bytes(key.public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
-    let text = run_discover_command(home, &arguments, 0, "instances");
+    let text = run_discover_command(home, &arguments, 0, &format!("covers {count} targets"));
     let cycle = format!("[cycle]\nwindow = '{}s'\nactivation_limit = '1m'\n", count.div_ceil(1000));
     let mut cluster = ManualCluster::create_with_policies(&(cycle + &text), "1", &[None, None, None, None]);
     (0..4).for_each(|index| cluster.start(index));
@@ -358,7 +358,7 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
     let text =
-        run_discover_command(home, &arguments, 0, &format!("instances: {count}, in shadow mode: {count}"));
+        run_discover_command(home, &arguments, 0, &format!("covers {count} targets, {count} in shadow mode"));
     let text = text.replace(", mode = \"shadow\"", "");
     fs::write(home.join("policy.toml"), &text).expect("the test has write access");
     let window = count.div_ceil(1000);
@@ -375,7 +375,7 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     let arguments = format!("{} --write", start_mock_airflow(half..half + count).await);
     run_discover_command(home, &arguments, 0, &format!("{half} to add in shadow mode, {half} to remove"));
     let diff = run("policy diff policy.toml --root root.json");
-    assert_contains(&diff, &format!("in shadow mode: {half}; {half} new"));
+    assert_contains(&diff, &format!(", {half} in shadow mode; {half} new"));
     for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
         let key = layout.operator_key_path(operator);
         assert_contains(

@@ -157,10 +157,10 @@ fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
             printed_at.set(Instant::now());
             let what = match stage {
                 Stage::NewestRuns => "the newest runs",
-                Stage::Histories => "the history",
-                Stage::Causes => "the cause",
+                Stage::Histories => "the histories",
+                Stage::Causes => "the causes",
             };
-            print_error(format_args!("read {what} of {done} of {total} pipelines"));
+            print_error(format_args!("still reading {what}: {done} of {total} pipelines so far"));
         }
     }
 }

@@ -295,6 +295,15 @@ fn write_until(f: &mut fmt::Formatter<'_>, until: UnixMillis, at: Option<UnixMil
 /// Displays many policies as one line for each reason.
 struct ReasonGroups<'a>(&'a [WhyLine<'a>]);
 
+impl ReasonGroups<'_> {
+    /// Returns the name of the template, if all lines are about its instances, which are named `TEMPLATE@TARGET`.
+    fn only_template(&self) -> Option<&str> {
+        let (template, _target) = self.0.first()?.explanation.policy.split_once('@')?;
+        let prefix = format!("{template}@");
+        self.0.iter().all(|line| line.explanation.policy.starts_with(&prefix)).then_some(template)
+    }
+}
+
 impl fmt::Display for ReasonGroups<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
@@ -304,7 +313,10 @@ impl fmt::Display for ReasonGroups<'_> {
                 .or_default()
                 .push(&explanation.policy);
         }
-        writeln!(f, "{} policies, by reason:", self.0.len())?;
+        match self.only_template() {
+            Some(policy) => writeln!(f, "policy {policy} has {} targets, by reason:", self.0.len())?,
+            None => writeln!(f, "{} policies, by reason:", self.0.len())?,
+        }
         for ((state, reason, confirmed), policies) in groups {
             let state = <&str>::from(state);
             let reason = reason.replace('_', " ");
@@ -315,6 +327,11 @@ impl fmt::Display for ReasonGroups<'_> {
                 "  {state:<8} {count:>5}  {reason}{unconfirmed_mark}: {}",
                 format_truncated_names(policies)
             )?;
+        }
+        let lacks_data =
+            |line: &WhyLine<'_>| ["unknown", "undecided"].contains(&line.explanation.reason.as_str());
+        if self.0.iter().any(lacks_data) {
+            writeln!(f, "  note: incomplete data is normal for about two minutes after a start")?;
         }
         f.write_str("  next: `quorate why NAME` explains one of them, and `-o jsonl` all")
     }

@@ -145,6 +145,12 @@ pub(crate) async fn run(
         remove_watcher_without_pipelines(&directory, output).await?;
     }
     print_first_scan(&directory, output).await?;
+    if let Some(state_dir) = settings.watcher.as_ref().and_then(|watcher| watcher.state_dir.as_ref()) {
+        output.human_line(format_args!(
+            "took over the open pages and silences of the watcher in {}",
+            state_dir.display()
+        ))?;
+    }
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
 

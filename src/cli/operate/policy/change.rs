@@ -71,9 +71,7 @@ pub(super) async fn apply(
         output.warn(warning)?;
     }
     warn_of_ended_holds(&wanted, &session.replicas, output).await?;
-    if let Some(coverage) = wanted.coverage_report() {
-        output.human_line(coverage)?;
-    }
+    print_coverage(&wanted, output)?;
 
     if arguments.force {
         if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
@@ -85,6 +83,21 @@ pub(super) async fn apply(
     }
     output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)
+}
+
+/// Prints the targets that each template covers, and any warnings about them.
+fn print_coverage(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
+    let Some(mut coverage) = wanted.coverage_report() else { return Ok(()) };
+    // A new mode changes no template's targets, and a list of all templates would look as if all had changed.
+    let mut other_changes = wanted.diff.clone();
+    other_changes.policies.retain(|entry| !entry.keys.keys().eq(["then.mode"]));
+    if other_changes.is_empty() {
+        coverage.templates.clear();
+    }
+    if !coverage.is_empty() {
+        output.human_line(coverage)?;
+    }
+    Ok(())
 }
 
 /// Refuses a change that leaves a source without a relay, or enables a disabled proposer.
