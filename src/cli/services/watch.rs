@@ -2,7 +2,10 @@
 //!
 //! This module only passes the flags and the file to the watcher. Invariant: it exits with code 0 only after a shutdown request.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+};
 
 use anyhow::anyhow;
 
@@ -25,6 +28,9 @@ use quorate_watch::{
     ClusterLinks, DEFAULT_WATCH_ADDRESS, EngineName, EngineSettings, MetricsTarget, ReplicaAddress,
     StartError, WatchFile, WatchSettings, Watcher,
 };
+
+/// The port of a replica that `quorate init --engine` has created without `--base-port`.
+const DEFAULT_TEAM_HTTP_PORT: u16 = 7102;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -112,11 +118,13 @@ impl WatchArgs {
         }
         let mut delivery = file.read_delivery().map_err(Failure::config_error)?;
         let mut default_address = DEFAULT_WATCH_ADDRESS;
-        // Under `quorate up`, the watcher also pages the replica's destinations, and listens on any free
-        // port.
+        // Under `quorate up`, the watcher also pages the replica's destinations.
         if let Some(path) = &self.beside {
             delivery.extend(OnCallSettings::read(Some(path)).map_err(Failure::config_error)?.delivery);
-            default_address.set_port(0);
+            let has_own_address = self.http.or(file.http).is_some();
+            if !has_own_address && !may_take_default_address(&replica_config(path)?) {
+                default_address.set_port(0);
+            }
         }
         let cluster = self.link_to_cluster(&file)?;
         if file.prometheus.is_some() && cluster.metrics_to.is_none() {
@@ -155,8 +163,7 @@ impl WatchArgs {
         let mut replica = file.replica.clone();
         let mut report_file = None;
         if let Some(path) = &self.beside {
-            let flags = ReplicaFlags { config: Some(path.clone()), ..ReplicaFlags::default() };
-            let config = ReplicaConfig::resolve(flags).map_err(Failure::config_error)?;
+            let config = replica_config(path)?;
             replica = replica.or_else(|| local_replica_url(&config, metrics_to.as_deref()));
             metrics_to = metrics_to.or(replica.clone());
             std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
@@ -207,6 +214,19 @@ impl WatchArgs {
             }
         }
     }
+}
+
+fn replica_config(file: &Path) -> Result<ReplicaConfig, Failure> {
+    let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
+    ReplicaConfig::resolve(flags).map_err(Failure::config_error)
+}
+
+/// Returns whether the watcher beside this replica may listen where a watcher does by default.
+///
+/// Commands find a team's watcher at its last address. If two teams on one machine took turns at the same
+/// address, one's commands could reach the other's watcher. So only the team with the default ports may.
+fn may_take_default_address(replica: &ReplicaConfig) -> bool {
+    replica.http.port() == DEFAULT_TEAM_HTTP_PORT && TcpListener::bind(DEFAULT_WATCH_ADDRESS).is_ok()
 }
 
 /// Returns the URL of the replica on this machine. With TLS, it needs the name in the certificate, which only
