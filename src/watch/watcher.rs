@@ -17,7 +17,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use futures_util::future::{join_all, join3};
 use tokio::{net::TcpListener, sync::watch};
 
-use self::{engine::EngineReader, shared::SharedState, state::WatchState};
+use self::{engine::EngineReader, export::ExportError, shared::SharedState, state::WatchState};
 pub use self::{export::MetricsTarget, replica::ReplicaAddress};
 use crate::config::{EngineSettings, PrometheusSettings};
 use quorate_api::{
@@ -170,6 +170,8 @@ impl Watcher {
 /// Polls one engine for ever, and publishes its incidents and gauges after each read. `index` is the engine's
 /// position in the shared state.
 async fn keep_reading(mut reader: EngineReader, index: usize, shared: &SharedState, cluster: &ClusterLinks) {
+    // `quorate up` starts the watcher before its replica, so the first post normally finds nobody listening.
+    let mut is_replica_starting = cluster.report_file.is_some();
     loop {
         let next = tokio::time::Instant::now() + POLL_INTERVAL;
         let endings = reader.read(cluster.replica.as_ref()).await;
@@ -177,8 +179,12 @@ async fn keep_reading(mut reader: EngineReader, index: usize, shared: &SharedSta
         write_report(shared, cluster);
         if let Some(target) = &cluster.metrics_to {
             let posted = target.post(&snapshot.gauges()).await;
-            shared.set_error("post the gauges", posted.err().map(|error| error_chain(&error)));
+            let is_expected = is_replica_starting && matches!(posted, Err(ExportError::Http(_)));
+            if !is_expected {
+                shared.set_error("post the gauges", posted.err().map(|error| error_chain(&error)));
+            }
         }
+        is_replica_starting = false;
         // Wait a little even after a slow read, so that an overloaded engine gets a break.
         tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
     }

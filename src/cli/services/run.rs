@@ -3,11 +3,17 @@
 //! The replica's components are assembled elsewhere. Invariant: it exits with code 0 only if it was asked to
 //! stop.
 
-use crate::{ExitCode, Failure, output::CliOutput};
+use std::path::Path;
+
+use super::brief;
+use crate::{
+    ExitCode, Failure,
+    output::{CliOutput, OutputError},
+};
 use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
-use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError, hand_over};
+use quorate_replica::{Participation, Replica, ReplicaError, ReplicaEvent, StoreStartError, hand_over};
 use quorate_runtime::{
     lifecycle::{listen_for_sighup, notify_ready, wait_for_reload_request, wait_for_shutdown_request},
     telemetry,
@@ -92,8 +98,9 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
             log_config_changes(&config, &on_call_in_file, &arguments.replica);
         }
     };
+    let printer = event_printer(arguments.replica.config.as_deref(), output);
     let exit_error = tokio::select! {
-        exit_error = replica.forward_events(|event| output.timestamped_event(&event), &mut shutdown) => exit_error?,
+        exit_error = replica.forward_events(printer, &mut shutdown) => exit_error?,
         () = reloads => None,
     };
 
@@ -114,6 +121,20 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
             Ok(ExitCode::Done)
         }
         Some(error) => Err(replica_failure(error)),
+    }
+}
+
+/// Returns the function that prints each event of the replica that has the file `config`.
+fn event_printer(
+    config: Option<&Path>,
+    output: CliOutput,
+) -> impl Fn(ReplicaEvent) -> Result<(), OutputError> {
+    let is_brief = brief::is_wanted(config, output);
+    move |event| {
+        if is_brief && brief::is_routine_for_replica(&event) {
+            return Ok(());
+        }
+        output.timestamped_event(&event)
     }
 }
 

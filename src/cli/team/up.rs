@@ -188,6 +188,7 @@ async fn start_console(
     } else {
         output.human_line(format_args!("the console's address is in {}", file.display()))?;
     }
+    output.human_line("quorate is ready; its policies need about two minutes to get complete data")?;
     output.human_line(
         "  next: `quorate status` shows what is broken, and `quorate policy list` what quorate can do about it",
     )?;

@@ -163,6 +163,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 
     let uses_cluster_stale_after = arguments.stale_after.is_none() && file.stale_after.is_none();
     let trace = AgentTrace::new(settings.root.committee().cluster(), telemetry.tracer());
+    let is_brief = crate::services::brief::is_wanted(arguments.config.as_deref(), output);
     // Either the flags configure one target, or the file configures all of them.
     let result = if let Some(target) = arguments.target {
         let actuator = arguments.actuator.start(&target, &settings.state_folder).await?;
@@ -183,7 +184,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             agent.status_handle(),
             server,
             Box::pin(agent.run(wait_for_shutdown_request())),
-            print_agent_events(events, output, trace),
+            print_agent_events(events, output, trace, is_brief),
         )
         .await
     } else {
@@ -204,7 +205,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             agent.status_handle(),
             server,
             Box::pin(agent.run(targets, wait_for_shutdown_request())),
-            print_agent_events(events, output, trace),
+            print_agent_events(events, output, trace, is_brief),
         )
         .await
     };

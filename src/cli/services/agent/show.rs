@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use crate::{
     Failure,
     output::{CliOutput, OutputFormat},
+    services::brief,
 };
 use quorate_agent::{AgentEvent, AgentTrace, TargetEvent};
 use quorate_runtime::clock::wall_clock;
@@ -20,12 +21,14 @@ const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints and traces each event until the agent stops. In human-readable output, "idle" events are collected
 /// in `idle_batch` with their reasons and printed together, so that a large fleet does not flood the
-/// terminal.
+/// terminal. If `is_brief` is set, routine events are only traced.
 pub(super) async fn print_agent_events(
     mut events: mpsc::Receiver<impl Into<TargetEvent>>,
     output: CliOutput,
     trace: AgentTrace,
+    is_brief: bool,
 ) -> Result<(), Failure> {
+    let started = tokio::time::Instant::now();
     let mut traces: BTreeMap<Option<TargetId>, AgentTrace> = BTreeMap::new();
     let mut idle_batch: BTreeMap<TargetId, String> = BTreeMap::new();
     let mut batch_timer = tokio::time::interval(IDLE_BATCH_INTERVAL);
@@ -42,6 +45,9 @@ pub(super) async fn print_agent_events(
         };
 
         record_in_trace(&mut traces, &trace, &reported);
+        if is_brief && brief::is_routine_for_agent(&reported.event, started.elapsed()) {
+            continue;
+        }
 
         if output.format() == OutputFormat::Human
             && let Some(target) = &reported.target
