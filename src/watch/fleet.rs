@@ -7,6 +7,8 @@ mod causes;
 pub(crate) mod entry;
 mod gather;
 mod memory;
+#[cfg(test)]
+mod outage_tests;
 mod polling;
 mod quota;
 mod read_error;
@@ -196,7 +198,9 @@ impl Fleet {
         self.memory.record_vanished(&self.vanished, previous_listing);
         let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
         if self.is_scheduler_down() {
-            self.memory.record_outage(heartbeat.unwrap_or(previous_listing), started);
+            // Without a heartbeat, only this read shows the outage. An earlier start would stop every clock for a time
+            // that nobody observed, and hold back the pages of pipelines that were already broken.
+            self.memory.record_outage(heartbeat.unwrap_or(started), started);
         } else {
             // An unknown state also ends the outage: one that nothing confirms could hold back every page for
             // ever.
