@@ -1,7 +1,8 @@
 //! Reruns the automatic runs of a DAG that failed before its newest success.
 //!
 //! A plan covers the runs that were due in its period. Periods overlap after a plan that failed halfway, or a restore.
-//! Invariant: no run is rerun twice, because clearing a run queues it later than a run that was due after it.
+//! Invariant: no run is rerun twice. Airflow's API has no count of clears, but a clear queues the run again, which is
+//! then later than the first tries of its tasks.
 
 use axum::http::Method;
 use serde::{Deserialize, de::IgnoredAny};
@@ -9,12 +10,18 @@ use serde_json::json;
 
 use super::period::{TaskFailurePeriod, format_time_just_after};
 use crate::actuator::ActuatorError;
-use quorate_engines::{airflow::AirflowApi, percent_encode_value, reader::Time};
+use quorate_engines::{
+    airflow::{AirflowApi, Page},
+    percent_encode_value,
+    reader::Time,
+};
 use quorate_types::{UnixMillis, Utc};
 
 const AUTOMATIC_RUN_TYPES: [&str; 3] = ["scheduled", "asset_triggered", "operator_triggered"];
 /// The most runs of one period to look through. A DAG that runs every minute has fewer in a week.
 const MAX_RUNS: usize = 12_000;
+/// The most tasks of one run whose earlier tries are read. Each takes a request.
+const MAX_TASK_HISTORIES: usize = 5;
 
 #[derive(Deserialize)]
 struct RunPage {
@@ -27,6 +34,16 @@ struct DagRun {
     run_type: String,
     state: String,
     queued_at: Option<Time>,
+}
+
+/// One try of a task instance.
+#[derive(Deserialize)]
+struct TaskTry {
+    task_id: String,
+    map_index: i64,
+    try_number: u32,
+    /// It is from the scheduler's clock, unlike the start date, which a worker sets.
+    scheduled_when: Option<Time>,
 }
 
 /// Returns the IDs of the runs that a plan still has to rerun, oldest first.
@@ -52,13 +69,51 @@ pub(super) async fn list_runs_to_rerun(
         }
         runs.extend(page.dag_runs);
     }
-    Ok(select_runs_to_rerun(runs, period, max_runs))
+    let mut to_rerun = Vec::new();
+    for run in select_runs_to_rerun(&runs, period, max_runs) {
+        if !has_tries_before_clear(api, dag, run).await? {
+            to_rerun.push(run.dag_run_id.clone());
+        }
+    }
+    Ok(to_rerun)
 }
 
-/// Returns the IDs of up to `max_runs` failed, automatically started runs that have not been rerun yet.
+/// Returns whether a task of `run` was tried before the run was last queued, which shows that it has been cleared.
+/// A task's own retries all come after that time.
+async fn has_tries_before_clear(api: &AirflowApi, dag: &str, run: &DagRun) -> Result<bool, ActuatorError> {
+    let doing = format!("read the tasks of run {} of Airflow DAG {dag}", run.dag_run_id);
+    let is_before_clear =
+        |tried: &TaskTry| tried.scheduled_when.is_some_and(|time| was_queued_after(run, time.0));
+    let tasks_path = format!("{}/taskInstances", run_path(dag, &run.dag_run_id));
+    // A clear adds to the tries of each task that had run, so those with the most tries come first.
+    let query = format!("{tasks_path}?order_by=-try_number&limit=100");
+    let tasks: Page<TaskTry> = api.call(&doing, Method::GET, &query, None).await?;
+    // A clear of only some tasks leaves the times of the others as they were.
+    if tasks.entries.iter().any(is_before_clear) {
+        return Ok(true);
+    }
+    for task in tasks.entries.iter().filter(|task| task.try_number > 1).take(MAX_TASK_HISTORIES) {
+        let query = format!(
+            "{tasks_path}/{}/tries?map_index={}",
+            percent_encode_value(&task.task_id),
+            task.map_index
+        );
+        let tries: Page<TaskTry> = api.call(&doing, Method::GET, &query, None).await?;
+        if tries.entries.iter().any(is_before_clear) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn run_path(dag: &str, run: &str) -> String {
+    format!("/api/v2/dags/{}/dagRuns/{}", percent_encode_value(dag), percent_encode_value(run))
+}
+
+/// Returns up to `max_runs` failed, automatically started runs for which this list shows no rerun.
 /// `runs` must be sorted by the time at which they were due.
-fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_runs: u32) -> Vec<String> {
-    runs.retain(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str()));
+fn select_runs_to_rerun(runs: &[DagRun], period: TaskFailurePeriod, max_runs: u32) -> Vec<&DagRun> {
+    let runs = Vec::from_iter(runs.iter().filter(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str())));
     // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
     let Some(last_success_index) = runs.iter().rposition(|run| run.state == "success") else {
         return Vec::new();
@@ -72,17 +127,17 @@ fn select_runs_to_rerun(mut runs: Vec<DagRun>, period: TaskFailurePeriod, max_ru
         if was_queued_after(run, period.until) {
             // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
             remaining -= 1;
-        } else if run.state == "failed" && !was_rerun(run, &runs[index + 1..]) {
+        } else if run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]) {
             remaining -= 1;
-            to_rerun.push(run.dag_run_id.clone());
+            to_rerun.push(*run);
         }
     }
     to_rerun
 }
 
-/// Returns whether `run` has been rerun. Clearing a run queues it again, so it was then queued after a run that was
-/// due later.
-fn was_rerun(run: &DagRun, later_runs: &[DagRun]) -> bool {
+/// Returns whether `run` was queued after a run that was due later. That shows a clear without a request, even if no
+/// task had been tried. It misses one if the later runs have been cleared since.
+fn was_queued_out_of_order(run: &DagRun, later_runs: &[&DagRun]) -> bool {
     later_runs.iter().filter_map(|later| later.queued_at).any(|time| was_queued_after(run, time.0))
 }
 
@@ -98,11 +153,7 @@ pub(super) async fn rerun(
     most: u32,
 ) -> Result<(), ActuatorError> {
     for run in list_runs_to_rerun(api, dag, period, most).await? {
-        let path = format!(
-            "/api/v2/dags/{}/dagRuns/{}/clear",
-            percent_encode_value(dag),
-            percent_encode_value(&run)
-        );
+        let path = format!("{}/clear", run_path(dag, &run));
         // Clear all tasks, because a run that timed out has skipped tasks and no failed one.
         let body = json!({ "dry_run": false, "only_failed": false });
         let doing = format!("clear run {run} of Airflow DAG {dag}");
@@ -113,8 +164,58 @@ pub(super) async fn rerun(
 
 #[cfg(test)]
 mod tests {
-    use super::{DagRun, TaskFailurePeriod, Time, select_runs_to_rerun};
-    use quorate_types::UnixMillis;
+    use std::time::Duration;
+
+    use axum::{Json, Router, extract::RawQuery, routing::get};
+    use serde_json::{Value, json};
+
+    use super::{AirflowApi, DagRun, TaskFailurePeriod, Time, list_runs_to_rerun, select_runs_to_rerun};
+    use quorate_engines::{Endpoint, Login};
+    use quorate_runtime::http::client::HttpClient;
+    use quorate_types::{UnixMillis, Utc};
+
+    fn time(millis: u64) -> String {
+        Utc(UnixMillis::new(millis)).to_rfc_3339()
+    }
+
+    /// Serves a failed run that was last queued at 10, and a later success that was queued at 20. The failed run has
+    /// one task, whose tries were scheduled at these times.
+    async fn serve_gap(tries: &[u64]) -> AirflowApi {
+        let to_run = |id, state, queued| json!({"dag_run_id": id, "run_type": "scheduled", "state": state, "queued_at": time(queued)});
+        let runs = [to_run("gap", "failed", 10), to_run("later", "success", 20)];
+        let list_runs = async move |RawQuery(query): RawQuery| {
+            let page: &[Value] = if query.unwrap().ends_with("offset=0") { &runs } else { &[] };
+            Json(json!({"dag_runs": page}))
+        };
+        let tries = Vec::from_iter(tries.iter().zip(1..).map(|(scheduled, number)| {
+            json!({"task_id": "load", "map_index": -1, "try_number": number, "scheduled_when": time(*scheduled)})
+        }));
+        let page =
+            |tries: &[Value]| get(Json(json!({"task_instances": tries, "total_entries": tries.len()})));
+        let airflow = Router::new()
+            .route("/api/v2/dags/etl/dagRuns", get(list_runs))
+            .route("/api/v2/dags/etl/dagRuns/gap/taskInstances", page(&tries[tries.len() - 1..]))
+            .route("/api/v2/dags/etl/dagRuns/gap/taskInstances/load/tries", page(&tries));
+        let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", socket.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(socket, airflow).into_future());
+        AirflowApi::new(Endpoint::new(HttpClient::new(), &url), Login::Anonymous, Duration::from_secs(60))
+    }
+
+    #[tokio::test]
+    async fn a_cleared_run_is_not_rerun_although_the_later_runs_were_cleared_after_it() {
+        let rows: [(&str, &[u64], bool); 4] = [
+            ("one try", &[11], true),
+            ("the task's own retries", &[11, 12, 13], true),
+            ("the task was cleared", &[1, 11], false),
+            ("another task was cleared", &[1], false),
+        ];
+        let period = TaskFailurePeriod { after: UnixMillis::ZERO, until: UnixMillis::new(30) };
+        for (case, tries, is_rerun) in rows {
+            let to_rerun = list_runs_to_rerun(&serve_gap(tries).await, "etl", period, 2).await.unwrap();
+            assert_eq!(to_rerun == ["gap"], is_rerun, "{case}");
+        }
+    }
 
     #[test]
     fn the_oldest_failures_before_a_success_are_rerun_once() {
@@ -141,8 +242,13 @@ mod tests {
                 }))),
             };
             let period = TaskFailurePeriod { after: UnixMillis::ZERO, until: UnixMillis::new(10) };
-            let to_rerun = select_runs_to_rerun(letters.chars().enumerate().map(to_run).collect(), period, 2);
-            assert_eq!(to_rerun.concat(), expected, "{letters}");
+            let runs = Vec::from_iter(letters.chars().enumerate().map(to_run));
+            let to_rerun = select_runs_to_rerun(&runs, period, 2);
+            assert_eq!(
+                String::from_iter(to_rerun.iter().map(|run| run.dag_run_id.as_str())),
+                expected,
+                "{letters}"
+            );
         }
     }
 }
