@@ -177,16 +177,8 @@ impl AirflowActuator {
     }
 
     /// Reads the Airflow version, and returns a warning if it is untested. For a target that retries tasks,
-    /// an untested version is an error instead. For a DAG, it also logs what a pause does to active runs.
+    /// an untested version is an error instead.
     pub async fn find_version_warning(&self) -> Result<Option<String>, ActuatorError> {
-        if let AirflowTarget::Dag(id) = &self.target {
-            tracing::warn!(
-                target: LOG_TARGET,
-                dag = %id,
-                "pausing this DAG also freezes its active runs: running tasks finish, but no \
-                 downstream task starts"
-            );
-        }
         let doing = "read the Airflow version";
         let AirflowVersionResponse { version } =
             self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
@@ -261,6 +253,14 @@ impl AirflowActuator {
     }
 
     async fn set_paused(&self, id: &str, is_paused: bool) -> Result<(), ActuatorError> {
+        if is_paused {
+            tracing::warn!(
+                target: LOG_TARGET,
+                dag = %id,
+                "pausing this DAG also freezes its active runs: running tasks finish, but no \
+                 downstream task starts"
+            );
+        }
         let path = format!("/api/v2/dags/{}?update_mask=is_paused", percent_encode_value(id));
         let doing = format!("{} Airflow DAG {id}", if is_paused { "pause" } else { "unpause" });
         let body = json!({ "is_paused": is_paused });
