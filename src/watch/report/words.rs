@@ -73,7 +73,8 @@ pub(super) fn describe_expectation(entry: &Entry, engine: EngineType) -> Option<
             format!("a success within its deadline of {}", format_elapsed(entry.settings.deadline?))
         }
         Reason::NoSuccess => format!("a success every {}", format_elapsed(entry.settings.every?)),
-        Reason::PausedByQuorate | Reason::FailureLimit => "that a person fixes and resumes it".to_owned(),
+        // Nothing is expected of a paused pipeline. The next step says to fix and resume it.
+        Reason::PausedByQuorate | Reason::FailureLimit => return None,
         Reason::NotLoading => "that the engine can start new runs".to_owned(),
         Reason::Failed | Reason::Late | Reason::Stuck => format!("that each run succeeds within {allowance}"),
         Reason::Flaky => "that most runs succeed".to_owned(),
