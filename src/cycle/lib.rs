@@ -72,7 +72,10 @@ pub use output::{CycleAlarm, CycleOutput, CycleResult, FoldedBlock};
 pub use quorate_analyze::{Contradiction, LearnedScaling, ScalingLimit};
 pub use reporting::ReportSchedule;
 pub use signing_records::SigningRecord;
-pub use vetoes::{RecentVetoes, Veto, VetoedChange, is_remedy, is_threshold_on_gauge, veto_of_rollback};
+pub use vetoes::{
+    RecentVetoes, Veto, VetoedChange, has_automatic_pause, is_remedy, is_threshold_on_gauge, list_resumes,
+    veto_of_rollback,
+};
 pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 
 /// The configuration that a replica needs to run the control cycle.

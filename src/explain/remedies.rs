@@ -1,22 +1,24 @@
-//! What the policies that act on a watcher's gauges have done about each pipeline.
+//! What the policies that act on a watcher's gauges have done about each pipeline, and which pipelines quorate has paused.
 //!
 //! The watcher pages for pipelines, so it must know which pauses are quorate's. Invariant: a pause is listed from the
 //! moment that its plan is logged, which is before any agent can make it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{DecisionRecorder, LocalFacts};
-use quorate_cycle::Cycle;
 pub use quorate_cycle::is_remedy;
+use quorate_cycle::{Cycle, has_automatic_pause, list_resumes};
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
-    policy::{ActionKind, Policy, TargetKind, split_instance_name},
+    policy::{ActionKind, Policy, Target, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::UnixMillis;
 
-/// What one policy has done about a pipeline.
+/// What one policy or proposer has done about a pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Remedy {
@@ -24,14 +26,28 @@ pub struct Remedy {
     pub engine: Option<String>,
     /// The pipeline's name in its engine.
     pub pipeline: String,
-    /// The policy's name, or that of its template.
+    /// The policy's name, or that of its template. It is empty if `other_target` is set.
     pub policy: String,
     /// Whether the policy holds the pipeline paused, or has a logged plan to pause it.
     pub has_paused: bool,
+    /// The paused target, if the pause is by a proposer, or by a policy that does not read the pipeline's gauges.
+    #[serde(default)]
+    pub other_target: Option<String>,
+    /// When a person last resumed the pipeline, or another one at a full cap on pauses, if that was in the last 25 hours.
+    #[serde(default)]
+    pub resumed_at: Option<UnixMillis>,
     /// The time after which a run must have been due for the next plan to rerun it, if the policy retries.
     pub reruns_after: Option<UnixMillis>,
     /// How far its plan has come, or why it has none, while the policy has its symptom.
     pub progress: Option<String>,
+}
+
+impl Remedy {
+    /// Returns whether it is about a pipeline of this engine. A remedy that names no engine applies to all.
+    #[must_use]
+    pub fn applies_to(&self, engine: &str) -> bool {
+        self.engine.as_ref().is_none_or(|own| own == engine)
+    }
 }
 
 /// Returns whether a remedy only shrinks a pool. Its condition is the absence of a backlog, which is the normal state.
@@ -55,17 +71,28 @@ pub fn pipeline_of(policy: &Policy) -> Option<(Option<String>, String)> {
 }
 
 impl DecisionRecorder {
-    /// Lists the remedies that have done something, or have their symptom.
+    /// Lists the remedies that have done something or have their symptom, and the pauses of all other policies and
+    /// of proposers.
     #[must_use]
     pub fn remedies(&self, cycle: &Cycle) -> Vec<Remedy> {
-        let policies = cycle.state().genesis().policies.iter().enumerate();
-        policies.filter_map(|(index, policy)| self.describe_remedy(cycle, index, policy)).collect()
+        let state = cycle.state();
+        let resumes = list_resumes(state);
+        let policies = state.genesis().policies.iter().enumerate();
+        let remedies =
+            policies.filter_map(|(index, policy)| self.describe_remedy(cycle, index, policy, &resumes));
+        remedies.chain(list_other_pauses(state)).collect()
     }
 
     /// Returns what a policy that acts for a pipeline's watcher has done: whether it has paused or rerun the
     /// pipeline, and its progress on a current symptom. Returns `None` for any other policy, or if there is
-    /// nothing to report.
-    fn describe_remedy(&self, cycle: &Cycle, index: usize, policy: &Policy) -> Option<Remedy> {
+    /// nothing to report. `resumes` is indexed by target.
+    fn describe_remedy(
+        &self,
+        cycle: &Cycle,
+        index: usize,
+        policy: &Policy,
+        resumes: &BTreeMap<usize, UnixMillis>,
+    ) -> Option<Remedy> {
         let (engine, pipeline) = pipeline_of(policy)?;
         let state = cycle.state();
         let target = state.genesis().target_index(&policy.action.as_ref()?.target)?;
@@ -78,11 +105,50 @@ impl DecisionRecorder {
                 .map_or(&*policy.name, |(template, _)| template)
                 .to_owned(),
             has_paused: has_paused(state, policy, target),
+            other_target: None,
+            resumed_at: resumes.get(&target).copied(),
             reruns_after: reruns_after(state, target),
             progress: has_symptom.then(|| self.explain(cycle, index, LocalFacts::default()).summary),
         };
-        (has_symptom || remedy.has_paused || remedy.reruns_after.is_some()).then_some(remedy)
+        let has_history = remedy.has_paused || remedy.resumed_at.is_some() || remedy.reruns_after.is_some();
+        (has_symptom || has_history).then_some(remedy)
     }
+}
+
+/// Lists the automatic pauses that no remedy has made. Without them, the watcher would take each for a person's
+/// pause, and end the pipeline's page.
+fn list_other_pauses(state: &ReplicatedState) -> Vec<Remedy> {
+    let genesis = state.genesis();
+    let mut remedies: BTreeMap<usize, Vec<&Policy>> = BTreeMap::new();
+    for policy in genesis.policies.iter().filter(|policy| pipeline_of(policy).is_some()) {
+        if let Some(index) = policy.action.as_ref().and_then(|action| genesis.target_index(&action.target)) {
+            remedies.entry(index).or_default().push(policy);
+        }
+    }
+    let describe = |(index, target): (usize, &Target)| {
+        let own_remedies = remedies.get(&index).map_or(&[][..], Vec::as_slice);
+        if own_remedies.iter().any(|policy| has_paused(state, policy, index)) {
+            return None;
+        }
+        // A remedy on the same target names the engine too.
+        let (engine, pipeline) = match own_remedies.first() {
+            Some(policy) => pipeline_of(policy)?,
+            None => (None, pipeline_name(target.id.as_str(), target.labels.get("dag_id")).to_owned()),
+        };
+        let other_target = Some(target.id.to_string());
+        Some(Remedy { engine, pipeline, has_paused: true, other_target, ..Remedy::default() })
+    };
+    genesis
+        .present_targets()
+        .filter(|(index, _)| has_automatic_pause(state, *index))
+        .filter_map(describe)
+        .collect()
+}
+
+/// Returns the name of the pipeline that a target switches: its label `dag_id`, or else the part of its ID after
+/// `ENGINE/KIND/`, or else the whole ID.
+fn pipeline_name<'a>(target_id: &'a str, dag_id: Option<&'a String>) -> &'a str {
+    dag_id.map_or_else(|| target_id.splitn(3, '/').nth(2).unwrap_or(target_id), String::as_str)
 }
 
 fn has_paused(state: &ReplicatedState, policy: &Policy, target: usize) -> bool {
@@ -98,4 +164,17 @@ fn reruns_after(state: &ReplicatedState, target: usize) -> Option<UnixMillis> {
     let TargetKind::Tasks { within, .. } = state.genesis().targets[target].kind else { return None };
     let DesiredState::Retried { until, .. } = state.target(target)?.state else { return None };
     Some(until.max(state.now()?.minus(within)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::pipeline_name;
+
+    #[test]
+    fn a_target_without_a_remedy_names_its_pipeline() {
+        assert_eq!(pipeline_name("airflow/dag/orders", None), "orders");
+        assert_eq!(pipeline_name("kubernetes/cronjob/data/etl", None), "data/etl");
+        assert_eq!(pipeline_name("orders", None), "orders");
+        assert_eq!(pipeline_name("nightly", Some(&"orders".to_owned())), "orders");
+    }
 }

@@ -2,12 +2,18 @@
 //!
 //! Invariant: a value that the latest read has confirmed is present even if it is zero, and any other is absent.
 
-use crate::{Entry, Fleet};
+use crate::{Entry, Fleet, resumes::Resumes};
 use quorate_engines::{
     facts::PoolLoad,
     reader::{PipelineGauge, PoolGauge},
 };
-use quorate_pipelines::{Status, count_gaps};
+use quorate_pipelines::{Run, Status, Verdict, count_gaps};
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of a pipeline's periods for which a failure is evidence about its next run.
+const RECENT_PERIODS: u64 = 2;
+/// The shortest such time. A pipeline that events start has no regular period.
+const MIN_RECENT_TIME: Millis = Millis::from_secs(86_400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Metric {
@@ -40,7 +46,7 @@ const CLOCK: Metric = Metric {
 };
 const FAILED_ATTEMPTS: Metric = Metric {
     name: PipelineGauge::FailedAttempts.name(),
-    help: "Failed automatic runs since the last success or repair, each due after the previous one had ended",
+    help: "Failed automatic runs since the last success or repair, each due after the previous one had ended; 0 unless the newest is recent",
 };
 const GAPS: Metric = Metric {
     name: PipelineGauge::Gaps.name(),
@@ -75,8 +81,15 @@ pub fn gauge_names() -> impl Iterator<Item = String> {
     metrics.into_iter().map(Metric::full_name)
 }
 
+/// Returns whether a pipeline's newest failure is a reason to act now: it is recent, and later than `resumed_at`.
+fn has_fresh_failure(entry: &Entry, verdict: &Verdict, resumed_at: UnixMillis, now: UnixMillis) -> bool {
+    let recent_time = verdict.norms.period.times(RECENT_PERIODS).max(MIN_RECENT_TIME);
+    let newest_failure = entry.records.runs.automatic().filter_map(Run::failed_at).max();
+    newest_failure.is_some_and(|ended| ended > resumed_at && now.since(ended) <= recent_time)
+}
+
 /// Returns the value of each of a pipeline's gauges that the latest read has confirmed.
-fn pipeline_values(fleet: &Fleet, entry: &Entry, is_paging: impl Fn(&Entry) -> bool) -> Vec<(Metric, u64)> {
+fn pipeline_values(fleet: &Fleet, entry: &Entry, resumes: &Resumes, is_paging: bool) -> Vec<(Metric, u64)> {
     let is_paused = entry.definition.is_paused;
     let mut values = vec![(PAUSED, is_paused.into())];
     // Report zeros for an ignored pipeline: no policy should act on it, and a missing gauge would page.
@@ -92,12 +105,19 @@ fn pipeline_values(fleet: &Fleet, entry: &Entry, is_paging: impl Fn(&Entry) -> b
 
     let has_problem = matches!(verdict.status, Status::Page | Status::Warning);
     // The levels are 0 for well, 1 for a warning and 2 for an open page.
-    values.push((STATUS, if is_paging(entry) { 2 } else { u64::from(has_problem) }));
+    values.push((STATUS, if is_paging { 2 } else { u64::from(has_problem) }));
     // A pipeline has a debt while a run that was due has not succeeded.
     if let Some(debt) = &verdict.debt {
         let owed_for = debt.clock(&entry.records, &fleet.memory.outages, fleet.listed_at);
         values.push((CLOCK, owed_for.as_millis() / 1_000));
-        values.push((FAILED_ATTEMPTS, PipelineGauge::FailedAttempts.value(&entry.records)));
+        // Its verdict calls for a page, but it has been broken for too long to get one. A pause would page.
+        let is_abandoned = verdict.status == Status::Page && !is_paging;
+        let resumed_at = resumes.latest(&entry.definition.labels.name);
+        let is_failing = !is_abandoned && has_fresh_failure(entry, verdict, resumed_at, fleet.listed_at);
+        // A paused pipeline cannot fail again, so a count that expired would look like a recovery.
+        let attempts =
+            if is_paused || is_failing { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 };
+        values.push((FAILED_ATTEMPTS, attempts));
     } else {
         values.extend([(CLOCK, 0), (FAILED_ATTEMPTS, 0)]);
     }
@@ -111,6 +131,7 @@ pub(crate) fn list_gauges(
     engine: &str,
     fleet: Option<&Fleet>,
     pools: &[PoolLoad],
+    resumes: &Resumes,
     is_paging: impl Fn(&Entry) -> bool,
 ) -> Vec<Gauge> {
     let mut gauges = Vec::new();
@@ -129,7 +150,7 @@ pub(crate) fn list_gauges(
         add(ENGINE_UP, None, 1);
     }
     for entry in fleet.entries() {
-        for (metric, value) in pipeline_values(fleet, entry, &is_paging) {
+        for (metric, value) in pipeline_values(fleet, entry, resumes, is_paging(entry)) {
             add(metric, Some(("pipeline", &entry.definition.labels.name)), value);
         }
     }

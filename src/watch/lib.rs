@@ -10,6 +10,7 @@ mod gauges;
 mod history;
 mod incidents;
 mod report;
+mod resumes;
 mod status;
 mod unmatched;
 mod watcher;

@@ -14,7 +14,7 @@ use super::{
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, Template},
-    plan::{DesiredState, PlanReason},
+    plan::{DesiredState, Plan, PlanReason},
     policy::{Policy, PolicyMode},
 };
 use quorate_knowledge::{fold::ReplicatedState, proposal::Proposal, windows::snapshot::Snapshot};
@@ -188,10 +188,10 @@ fn pause_caps(
     for index in template.targets.iter().copied() {
         let limit = by_pattern.entry(genesis.targets[index].pattern()).or_default();
         limit.group.insert(index);
+        // A pause of unknown origin may be one whose plan a restore has lost.
+        let is_paused = has_capped_pause(state, index) || state.has_pause_of_unknown_origin(index);
         // A target that an operator has stopped does not count towards the cap.
-        if !state.is_taken_over(index)
-            && (has_capped_pause(state, index) || awaits_capped_pause(state, snapshot, index))
-        {
+        if !state.is_taken_over(index) && (is_paused || awaits_capped_pause(state, snapshot, index)) {
             limit.count(index);
         } else {
             limit.ended.extend(pause_ended_by_person(state, index));
@@ -206,7 +206,7 @@ fn pause_caps(
 
 /// Returns when the last pause of the running target at `index` began and ended, if a person has recently
 /// ended it. A pause that was ended by hand counts only if a cap on pauses applies to its policy.
-fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<UnixMillis>> {
+pub(super) fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<UnixMillis>> {
     let id = &state.genesis().targets[index].id;
     let target = state.target(index)?;
     let plan = state.newest_plan(id)?.document();
@@ -227,7 +227,7 @@ fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<
     (is_recent && target.state == (DesiredState::Running {})).then_some(period)
 }
 
-fn has_capped_pause(state: &ReplicatedState, index: usize) -> bool {
+pub(super) fn has_capped_pause(state: &ReplicatedState, index: usize) -> bool {
     let Some(author) = state.paused_by(index) else { return false };
     if Proposal::is_label(author) {
         // An operator's proposal counts as a manual pause (FOLD-U5).
@@ -239,12 +239,14 @@ fn has_capped_pause(state: &ReplicatedState, index: usize) -> bool {
 /// Returns whether the target has a capped pause that may still be approved or applied.
 fn awaits_capped_pause(state: &ReplicatedState, snapshot: &Snapshot<'_>, index: usize) -> bool {
     let Some(plan) = state.plan_without_receipt(index).map(Certified::document) else { return false };
-    if !snapshot.awaiting.contains_key(&plan.target)
-        || plan.desired != (DesiredState::Paused {})
-        || Purpose::from(plan.reason) != Purpose::Response
-    {
-        return false;
-    }
+    snapshot.awaiting.contains_key(&plan.target)
+        && plan.desired == (DesiredState::Paused {})
+        && Purpose::from(plan.reason) == Purpose::Response
+        && is_capped_plan(state, plan)
+}
+
+/// Returns whether the caps on pauses apply to the author of this plan.
+pub(super) fn is_capped_plan(state: &ReplicatedState, plan: &Plan) -> bool {
     // A proposer's pause is capped, but an operator's is not.
     if plan.reason == PlanReason::Proposal {
         let mut proposals = state.proposals().by_target().get(&plan.target).into_iter().flatten();

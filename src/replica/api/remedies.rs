@@ -12,7 +12,7 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
-        .get("/v1/remedies", "What the policies that read a watcher's gauges have done about each pipeline")
+        .get("/v1/remedies", "What the policies that read a watcher's gauges have done about each pipeline, and which pipelines quorate has paused")
         .json_response::<ServedRemedies>(200, "The remedies");
 }
 

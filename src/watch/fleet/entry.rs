@@ -46,6 +46,8 @@ pub struct Entry {
     pub(crate) reruns_after: UnixMillis,
     /// What a policy is doing about its problem, as a sentence.
     pub(crate) remedy: Option<String>,
+    /// Its target, while a proposer or a policy that is no remedy has paused it. Such a pause may end by itself.
+    pub(crate) paused_target: Option<String>,
     pub(crate) past_notices: Vec<SentNotice>,
     /// The time from which `past_notices` are known, if that is later than was asked for.
     pub(crate) past_cut_at: Option<UnixMillis>,
@@ -92,6 +94,7 @@ impl Entry {
             omits_owed_runs: false,
             reruns_after: UnixMillis::ZERO,
             remedy: None,
+            paused_target: None,
             past_notices: Vec::new(),
             past_cut_at: None,
         };

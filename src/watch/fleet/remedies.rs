@@ -14,9 +14,7 @@ impl Fleet {
     pub(crate) async fn apply_remedies(&mut self, engine: &EngineName, remedies: &[Remedy]) {
         let engine = engine.to_string();
         let mut by_pipeline = std::collections::BTreeMap::<&str, Vec<&Remedy>>::new();
-        // A remedy that names no engine applies to all.
-        for remedy in remedies.iter().filter(|remedy| remedy.engine.as_ref().is_none_or(|own| *own == engine))
-        {
+        for remedy in remedies.iter().filter(|remedy| remedy.applies_to(&engine)) {
             by_pipeline.entry(&remedy.pipeline).or_default().push(remedy);
         }
         let mut changed = Vec::new();
@@ -28,6 +26,7 @@ impl Fleet {
                 .max()
                 .unwrap_or(UnixMillis::ZERO);
             entry.remedy = its_remedies.iter().find_map(|remedy| describe(remedy));
+            entry.paused_target = its_remedies.iter().find_map(|remedy| remedy.other_target.clone());
             let is_paused_by_policy = its_remedies.iter().any(|remedy| remedy.has_paused);
             if is_paused_by_policy && attribute_pause_to_quorate(&mut entry.records) {
                 changed.push(id.clone());

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, env, fmt::Write as _, fs, sync::Arc, time::Dura
 use serde_json::{Value, json};
 
 use super::{Entry, Fleet, FleetMemory, ReadError};
-use crate::{EngineName, incidents::Incidents, report::EngineMessages};
+use crate::{
+    EngineName, gauges::list_gauges, incidents::Incidents, report::EngineMessages, resumes::Resumes,
+};
 use quorate_engines::{
     Endpoint, Login,
     airflow::{
@@ -15,6 +17,7 @@ use quorate_engines::{
     facts::{Cause, Component, LoadError},
     reader::{History, translate_lists},
 };
+use quorate_explain::remedies::Remedy;
 use quorate_pager::{Sender, Text};
 use quorate_paging::{Channel, DeliveryState, Destination, Dispatcher, Ending, Incident, Urgency};
 use quorate_pipelines::Status;
@@ -182,6 +185,66 @@ fn a_failure_stays_owed_after_the_engine_s_retention_has_deleted_it() {
         read(&FleetMemory::default(), NOW + 2 * DAY, "FAILED").entries["etl"].status(),
         Status::Warning
     );
+}
+
+/// Returns the gauge of failed attempts at `minute`, for a DAG whose last run was due at [`NOW`].
+fn attempts(settings: &Value, runs: &str, resumes: &Resumes, is_paging: bool, minute: u64) -> u64 {
+    let fleet = read(&FleetMemory::default(), &[dag("etl", settings, runs, NOW)], minute);
+    let gauges = list_gauges("airflow", Some(&fleet), &[], resumes, |_| is_paging);
+    gauges.iter().find(|gauge| gauge.metric.name == "pipeline_failed_attempts").unwrap().value
+}
+
+#[test]
+fn failed_attempts_count_only_while_the_newest_is_recent() {
+    let none = Resumes::default();
+    assert_eq!(attempts(&json!({}), "sssfff", &none, true, NOW + DAY), 3);
+    assert_eq!(attempts(&json!({}), "sssfff", &none, true, NOW + 2 * DAY), 0);
+    assert_eq!(attempts(&json!({"is_paused": true}), "sssfff", &none, true, NOW + 2 * DAY), 3);
+    assert_eq!(attempts(&json!({}), "sssfff", &none, false, NOW + 5), 0, "it is too long broken to page");
+}
+
+#[test]
+fn failed_attempts_count_only_after_a_failure_that_follows_each_resume_and_restore() {
+    let resumed = |engine: &str, minute| {
+        let remedy = Remedy {
+            engine: Some(engine.to_owned()),
+            pipeline: "etl".to_owned(),
+            resumed_at: Some(at(minute)),
+            ..Remedy::default()
+        };
+        let mut resumes = Resumes::default();
+        resumes.record(&EngineName::default(), &[remedy], at(minute));
+        // The replica has forgotten it, and the watcher has restarted.
+        resumes.record(&EngineName::default(), &[], at(minute + 1));
+        serde_json::from_value::<Resumes>(json!(resumes)).unwrap()
+    };
+    let mut restored = Resumes::default();
+    restored.restored_at = at(NOW + 3);
+    let rows = [
+        (resumed("airflow", NOW + 3), 0),
+        (resumed("airflow", NOW + 1), 3),
+        (resumed("prefect", NOW + 3), 3),
+        (restored, 0),
+    ];
+    for (resumes, expected) in rows {
+        assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 5), expected, "{resumes:?}");
+    }
+}
+
+#[test]
+fn a_message_names_quorate_s_pause_also_after_it_has_ended() {
+    let name = EngineName::default();
+    let messages = EngineMessages { name: &name, url: URL, now: at(NOW + 9) };
+    let action = |fleet: &Fleet| messages.observations(fleet).remove(0).message.action;
+    let flaky = |is_paused| [dag("etl", &json!({"is_paused": is_paused}), "ssssffffff", NOW)];
+    let mut paused = read(&FleetMemory::default(), &flaky(true), NOW + 5);
+    paused.entries.get_mut("etl").unwrap().records.pauses[0].is_by_quorate = true;
+    assert_eq!(action(&paused), "Only a person resumes this DAG.");
+    paused.entries.get_mut("etl").unwrap().paused_target = Some("airflow/dag/etl".to_owned());
+    assert!(action(&paused).contains("`quorate why airflow/dag/etl` shows which"));
+    paused.remember(|_| false);
+    let resumed = read(&paused.memory, &flaky(false), NOW + 9);
+    assert!(action(&resumed).starts_with("quorate had paused this DAG"));
 }
 
 fn broken_fleet() -> Fleet {

@@ -207,13 +207,7 @@ impl EngineMessages<'_> {
         let parts = [words::describe_problem(entry), cause, expected].into_iter().flatten();
         message.seen = Vec::from_iter(parts.map(|part| format!("{}.", capitalize(&part)))).join(" ");
         message.errors.extend(error);
-        let is_paused_by_quorate =
-            entry.records.pauses.iter().any(|pause| pause.is_by_quorate && pause.during.end.is_none());
-        message.action = if is_paused_by_quorate {
-            format!("Only a person resumes this {noun}.")
-        } else {
-            entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned())
-        };
+        message.action = describe_action(entry, noun);
         let name = name_for_command(name);
         let command =
             fleet.command(entry, run).map(|command| format!(" `{command}` shows it.")).unwrap_or_default();
@@ -388,6 +382,25 @@ fn name_for_command(name: &str) -> String {
         format!("'{name}'")
     } else {
         name.to_owned()
+    }
+}
+
+/// Describes what quorate has done about a pipeline.
+fn describe_action(entry: &Entry, noun: &str) -> String {
+    let Some(pause) = entry.records.pauses.iter().rfind(|pause| pause.is_by_quorate) else {
+        return entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned());
+    };
+    match (pause.during.end, &entry.paused_target) {
+        (None, None) => format!("Only a person resumes this {noun}."),
+        (None, Some(target)) => {
+            format!(
+                "One of your policies or proposers has paused it. `quorate why {}` shows which.",
+                name_for_command(target)
+            )
+        }
+        (Some(end), _) => entry.remedy.clone().unwrap_or_else(|| {
+            format!("quorate had paused this {noun}, and it was resumed by {}.", format_date(end))
+        }),
     }
 }
 

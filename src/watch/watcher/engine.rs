@@ -123,7 +123,10 @@ impl EngineReader {
         let mut fault = None;
         if let Some(replica) = replica {
             match replica.fetch_remedies().await {
-                Ok(remedies) => fleet.apply_remedies(name, &remedies).await,
+                Ok(remedies) => {
+                    memory.resumes.record(name, &remedies, wall_clock());
+                    fleet.apply_remedies(name, &remedies).await;
+                }
                 // Ignore a failure in the first read: the replica starts with the watcher, and takes longer.
                 Err(_) if matches!(latest, LatestRead::None) => return Endings::new(),
                 Err(error) => {

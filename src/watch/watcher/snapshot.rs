@@ -56,7 +56,9 @@ impl Snapshot {
         if self.memory.incidents.was_scheduler_down && fleet.is_some_and(|fleet| fleet.components.is_err()) {
             return Vec::new();
         }
-        list_gauges(&self.name.to_string(), fleet, &self.pools, |entry| self.is_paging(entry))
+        list_gauges(&self.name.to_string(), fleet, &self.pools, &self.memory.resumes, |entry| {
+            self.is_paging(entry)
+        })
     }
 
     /// Returns everything in this engine that a route or a silence can select.

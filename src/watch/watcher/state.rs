@@ -12,10 +12,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{LOG_TARGET, StartError};
-use crate::{config::EngineName, fleet::FleetMemory, history::History, incidents::Incidents};
+use crate::{
+    config::EngineName, fleet::FleetMemory, history::History, incidents::Incidents, resumes::Resumes,
+};
 use quorate_disk::FileLock;
 use quorate_engines::reader::Connector;
 use quorate_pager::{STATE_FILE, StateFile, host_name};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::Digest;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +36,8 @@ pub(super) struct EngineMemory {
     pub(super) namespace: Option<String>,
     pub(super) fleet: FleetMemory,
     pub(super) incidents: Incidents,
+    #[serde(default)]
+    pub(super) resumes: Resumes,
 }
 
 impl WatchState {
@@ -45,7 +50,7 @@ impl WatchState {
             tracing::info!(
                 target: LOG_TARGET, path = %path.display(),
                 "no usable state was found, so this is a first start: one summary will list what is already broken; \
-                 resolve any pages of an earlier watcher by hand"
+                 if a watcher has run here before and left pages open, resolve those by hand"
             );
             // The ID must differ between watchers, so that one cannot end another's pages.
             let first_url = engines.first().map(|(_, connector)| connector.url());
@@ -64,7 +69,10 @@ impl WatchState {
             }
         }
         if file.is_restored() {
-            state.engines.values_mut().for_each(|memory| memory.incidents.mark_as_restored());
+            for memory in state.engines.values_mut() {
+                memory.incidents.mark_as_restored();
+                memory.resumes.restored_at = wall_clock();
+            }
         }
         (file, state)
     }

@@ -4,6 +4,7 @@ use super::{
     DagFleetFixture, NO_PLANS, genesis,
     observed::{PAUSED, RUNNING, dag_target_id, expected_pause_plan},
 };
+use crate::{has_automatic_pause, list_resumes};
 use quorate_documents::{
     plan::DesiredState,
     receipt::{ReceiptOutcome, Refusal},
@@ -13,7 +14,7 @@ use quorate_knowledge::{
     operator_request::{OperatorAction, StopMode, TargetSelection},
     proposal::{ProposalAction, ProposedChange},
 };
-use quorate_types::Millis;
+use quorate_types::{Digest, EpochOrigin, Height, KeyId, Millis};
 
 const FLEET: &str = include_str!("../../../../examples/policies/fleet.toml");
 
@@ -50,6 +51,46 @@ fn a_template_pauses_only_up_to_its_cap_and_resumes_free_it_without_a_halt() {
         fleet.run_window_with_failures(&[("a", 1), ("d", 1)]).into_iter().chain(fail(&mut fleet, &[]));
     assert_eq!(Vec::from_iter(plans), expected_pause_plan("d"), "only a resume resets the count");
     assert_eq!(fail(&mut fleet, &["e"]), expected_pause_plan("e"));
+}
+
+#[test]
+fn a_resume_concerns_the_other_targets_only_if_the_cap_was_full() {
+    for (failing, concerned) in [(&["a", "b"][..], 1), (&["a", "b", "c", "d"], 6)] {
+        let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+        fail(&mut fleet, failing);
+        assert!(list_resumes(fleet.state()).is_empty());
+        fleet.report_dag_state("a", RUNNING);
+        let resumes = list_resumes(fleet.state());
+        assert_eq!(resumes.len(), concerned, "{failing:?}");
+        assert!(resumes.values().all(|time| *time == resumes[&0]));
+    }
+}
+
+#[test]
+fn a_pause_is_automatic_from_its_plan_until_a_person_changes_the_target() {
+    let mut fleet = with_unanswered_pause();
+    assert_eq!([0, 1].map(|index| has_automatic_pause(fleet.state(), index)), [true, false]);
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+    assert!(has_automatic_pause(fleet.state(), 0));
+    for found in [RUNNING, PAUSED] {
+        fleet.report_dag_state("a", found);
+        assert!(!has_automatic_pause(fleet.state(), 0));
+    }
+}
+
+#[test]
+fn a_pause_that_a_recovery_has_lost_counts_towards_the_cap() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+    let origin = EpochOrigin { height: Height::new(9), leap: 100, root: Digest::ZERO, chunks: 1, bytes: 1 };
+    let recovered = (*fleet.cluster.committee).clone().with_origin(origin);
+    for cycle in &mut fleet.cluster.cycles {
+        cycle.state = cycle.state.clone().into_next_epoch(recovered.clone(), cycle.state.operators().clone());
+    }
+    fleet.report_dag_state("a", PAUSED);
+    assert!(fleet.state().has_pause_of_unknown_origin(0));
+    let targets = TargetSelection::These(["a", "b", "c", "d"].map(dag_target_id).into());
+    fleet.commit_operator_request(&[0], OperatorAction::Resume { targets, seen: [(KeyId::ZERO, 0)].into() });
+    assert_eq!(fail(&mut fleet, &["b", "c", "d"]).len(), 2);
 }
 
 #[test]
@@ -116,6 +157,7 @@ fn a_timed_pause_ends_even_if_a_second_agent_reports_it_first() {
         OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) },
     );
     assert_eq!(fleet.fail_dags_until_plan(&[], 3), expected_pause_plan("a"));
+    assert!(!has_automatic_pause(fleet.state(), 0), "an operator has proposed it");
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Noop {});
     assert_eq!(fleet.fail_dags_until_plan(&[], 5), NO_PLANS, "a person may have paused it");
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});

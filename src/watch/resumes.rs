@@ -1,0 +1,43 @@
+//! The time after which a pipeline must have failed for a policy to act on its failures.
+//!
+//! A replica dates a symptom by its samples, so any gap in the gauges makes old failures look new. The watcher
+//! therefore reports no attempts that a person may have answered. Invariant: each time only moves forward.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::EngineName;
+use quorate_explain::remedies::Remedy;
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a resume is stored. It is longer than the two periods for which a quarterly pipeline's failure counts.
+const RESUME_KEPT_FOR: Millis = Millis::from_secs(200 * 86_400);
+
+/// The resumes in one engine that the watcher may not have seen itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resumes {
+    /// When this state was restored from a backup. A person may have resumed any pipeline in the lost period.
+    pub(crate) restored_at: UnixMillis,
+    /// The latest resume that the replica has reported, by the pipeline's name. The replica forgets it after a day.
+    by_pipeline: BTreeMap<String, UnixMillis>,
+}
+
+impl Resumes {
+    /// Stores the resumes that a replica reports for the pipelines of `engine`.
+    pub(crate) fn record(&mut self, engine: &EngineName, remedies: &[Remedy], now: UnixMillis) {
+        let engine = engine.to_string();
+        for remedy in remedies.iter().filter(|remedy| remedy.applies_to(&engine)) {
+            let Some(resumed_at) = remedy.resumed_at else { continue };
+            let latest = self.by_pipeline.entry(remedy.pipeline.clone()).or_default();
+            *latest = resumed_at.max(*latest);
+        }
+        self.by_pipeline.retain(|_, resumed_at| now.since(*resumed_at) < RESUME_KEPT_FOR);
+    }
+
+    /// Returns the latest resume or restore that concerns the pipeline with this name, or zero.
+    pub(crate) fn latest(&self, pipeline: &str) -> UnixMillis {
+        self.by_pipeline.get(pipeline).copied().unwrap_or_default().max(self.restored_at)
+    }
+}
