@@ -151,7 +151,7 @@ impl SourcePartition {
     /// Drops the series that are no longer selected, which frees their samples and their quota.
     pub(crate) fn drop_unselected_series(&mut self, selecting: &mut SelectionTracker) {
         let leftovers = self.index.ids_where(|entry| !selecting.should_store(&entry.key));
-        for window in self.windows.drop_series(&leftovers, &self.index) {
+        for window in self.windows.drop_series(&leftovers) {
             // The window has lost samples, so it cannot be reported under a later selection.
             selecting.pin_window(window);
         }

@@ -16,7 +16,7 @@ use crate::{
     reason::RefusalReason,
     samples::{MemoryWeight, SampleSet},
     senders::{PointContext, PointRole, SenderId},
-    series::{SeriesId, SeriesIndex},
+    series::SeriesId,
     streams::quota::MAX_STREAMS,
 };
 use quorate_documents::rules::Rules;
@@ -181,24 +181,15 @@ impl PartitionWindows {
         own
     }
 
-    /// Drops the samples of these series, which must still be in `series_index`. Returns the windows that
-    /// contained any.
-    pub(crate) fn drop_series(
-        &mut self,
-        series: &[SeriesId],
-        series_index: &SeriesIndex,
-    ) -> Vec<WindowIndex> {
+    /// Drops the samples of these series. Returns the windows that contained any.
+    pub(crate) fn drop_series(&mut self, series: &[SeriesId]) -> Vec<WindowIndex> {
         // `split` takes a map to new IDs. Here its result is discarded, so each ID maps to itself.
         let dropped = series.iter().map(|series| (*series, *series)).collect();
         let mut windows = Vec::new();
         for (index, window) in &mut self.open {
-            let freed = window.split(&dropped);
-            self.held -= freed.held;
-            // Before rules 4, dropped samples count against their source until the window closes.
-            if self.rules.tracks_senders() {
-                window.release_source_quotas(&freed, series_index);
-            }
-            if freed.held > 0 {
+            let freed = window.split(&dropped).held;
+            self.held -= freed;
+            if freed > 0 {
                 windows.push(*index);
             }
         }
@@ -387,40 +378,22 @@ impl WindowSamples {
             held: 0,
             by_source: BTreeMap::new(),
         };
-        own.held = own.usages().map(|(_, usage)| usage.samples).sum();
+        own.held = own.weight();
         self.held = self.held.saturating_sub(own.held);
         own
     }
 
-    /// Subtracts the streams and samples in `freed` from the usage of their sources.
-    fn release_source_quotas(&mut self, freed: &Self, series_index: &SeriesIndex) {
-        for (series, freed_usage) in freed.usages() {
-            if let Some(entry) = series_index.entry(series)
-                && let Some(usage) = self.by_source.get_mut(&entry.key.source)
-            {
-                usage.streams = usage.streams.saturating_sub(freed_usage.streams);
-                usage.samples = usage.samples.saturating_sub(freed_usage.samples);
-            }
+    /// Recomputes the window's memory weight.
+    fn weight(&self) -> usize {
+        fn weight_of<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> usize {
+            let samples = samples.retained_samples();
+            ENTRY_OVERHEAD.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
         }
-    }
-
-    /// Recomputes the usage of each stream, scrape and end marker. Streams are counted as under rules 4.
-    fn usages(&self) -> impl Iterator<Item = (SeriesId, WindowUsage)> {
-        fn stream_usage<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> WindowUsage {
-            let weight: usize = samples.retained_samples().iter().map(|(_, value)| value.weight()).sum();
-            WindowUsage { streams: 1, samples: ENTRY_OVERHEAD.unsigned_abs() + weight }
-        }
-        let memory_only = |samples| WindowUsage { streams: 0, samples };
-        let levels = self.levels.iter().map(|(key, samples)| (key.series, stream_usage(samples)));
-        let cumulative =
-            self.cumulative.iter().map(|(key, stream)| (key.series, stream_usage(&stream.samples)));
-        let deltas = self.deltas.iter().map(|(key, samples)| (key.series, stream_usage(samples)));
-        let scrapes = self
-            .scrapes
-            .iter()
-            .map(move |((key, _), scrape)| (key.series, memory_only(scrape_weight(scrape))));
-        let ended = self.ended.keys().map(move |key| (key.series, memory_only(1)));
-        levels.chain(cumulative).chain(deltas).chain(scrapes).chain(ended)
+        let cumulative: usize = self.cumulative.values().map(|stream| weight_of(&stream.samples)).sum();
+        let levels: usize = self.levels.values().map(weight_of).sum();
+        let deltas: usize = self.deltas.values().map(weight_of).sum();
+        let scrapes: usize = self.scrapes.values().map(scrape_weight).sum();
+        levels + cumulative + deltas + scrapes + self.ended.len()
     }
 }
 
@@ -443,46 +416,5 @@ fn scrape_weight(scrape: &HistogramScrape) -> usize {
     match scrape.part_count() {
         0 => 0,
         parts => 2 * ENTRY_OVERHEAD.unsigned_abs() + parts,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Batch;
-    use quorate_documents::observation::{Attributes, SeriesKey};
-
-    #[test]
-    fn dropping_a_series_releases_its_sources_quota_from_rules_4_on() {
-        let key = SeriesKey {
-            source: SourceId::new("etl").expect("the name is valid"),
-            name: "backlog".to_owned(),
-            attributes: Attributes::new(),
-            resource: Attributes::new(),
-        };
-        let measure = SampleValue::Level(Quantity::ONE);
-        let sample = MetricSample {
-            kind: MetricKind::Gauge,
-            start: UnixNanos::ZERO,
-            time: UnixNanos::new(1),
-            measure,
-        };
-        let mut batch = Batch::default();
-        batch.push(&key, sample);
-        let point = batch.points().next().expect("the batch has a point");
-        let mut index = SeriesIndex::new();
-        let series = index.add(&point, key).expect("the index is empty");
-        let window = WindowIndex::new(0);
-        for (rules, is_released) in [(Rules::Three, false), (Rules::Four, true)] {
-            let mut windows = PartitionWindows::new_shared(rules, PartitionLimits::DEFAULT);
-            windows
-                .add(window, series, &point, PointContext::default(), "etl", 8)
-                .expect("the window is empty");
-            assert_eq!(windows.drop_series(&[series], &index), [window]);
-            let usage = windows.open[&window].by_source["etl"];
-            assert_eq!(usage.samples == 0, is_released, "{rules:?}");
-            assert_eq!(usage.streams, 0);
-            assert_eq!(windows.held, 0);
-        }
     }
 }
