@@ -28,7 +28,9 @@ use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
 use quorate_explain::problems::Problem;
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
-use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits};
+use quorate_runtime::http::client::{
+    HttpClient, HttpError, HttpResponse, ResponseLimits, with_encoded_login,
+};
 use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// The request timeout. An operator is waiting for the response, so a slower replica counts as down.
@@ -92,7 +94,7 @@ pub enum RootChainError {
 impl ReplicaClient {
     #[must_use]
     pub fn new(client: HttpClient, url: &str) -> Self {
-        Self { client: client.direct(), url: url.trim_end_matches('/').to_owned() }
+        Self { client: client.direct(), url: with_encoded_login(url.trim_end_matches('/')) }
     }
 
     /// Returns the replica's URL without a trailing slash.

@@ -28,7 +28,7 @@ use quorate_ingest::{origins::SharedOrigins, relays::HEARTBEATS_PATH};
 use quorate_runtime::{
     clock::wall_clock,
     dependencies::{DependencyStatus, SharedCircuitBreaker},
-    http::client::HttpClient,
+    http::client::{HttpClient, with_encoded_login, without_logins},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -346,7 +346,7 @@ impl SenderHandle {
         let state = self.state.snapshot();
         ReplicaStatus {
             name: replica.name.clone(),
-            address: quorate_runtime::http::client::without_logins(&replica.address).into_owned(),
+            address: without_logins(&with_encoded_login(&replica.address)).into_owned(),
             reach: state.reach,
             next_try_ms: self.breaker.status().next_try_ms,
             trouble: state.last_error,

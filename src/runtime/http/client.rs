@@ -32,7 +32,7 @@ use hyper_util::{
 pub(crate) use self::login::basic_authorization;
 use self::{identity::KeyIdentity, proxy::ProxyConnector, settings::Credentials, trust::TrustStore};
 pub use self::{
-    login::{has_ambiguous_login, split_login, without_logins, without_possible_login},
+    login::{has_ambiguous_login, split_login, with_encoded_login, without_logins, without_possible_login},
     settings::{ClientSettings, ClientSettingsError},
 };
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use axum::http::HeaderValue;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// Returns a URL without its login, and the decoded user and password. An [ambiguous](has_ambiguous_login) URL is
 /// returned whole, so that [`without_logins`] can still recognise it.
@@ -92,7 +92,8 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     let mut cleaned = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let is_http = ["http", "https"].iter().any(|scheme| ends_with_scheme(&cleaned, scheme));
-        let login_end = if is_http { find_end_of_login(url_at_start(part)) } else { LoginEnd::None };
+        let url = part.split(ends_url).next().unwrap_or_default();
+        let login_end = if is_http { find_end_of_login(url) } else { LoginEnd::None };
         cleaned.push_str("://");
         match login_end {
             LoginEnd::None => cleaned.push_str(part),
@@ -109,31 +110,30 @@ fn ends_with_scheme(text: &str, scheme: &str) -> bool {
     end.is_some_and(|end| end.eq_ignore_ascii_case(scheme))
 }
 
-/// Returns the rest of a URL from a text that starts after its scheme. A space, a quote or a backslash ends the URL,
-/// unless it is inside a password.
-fn url_at_start(text: &str) -> &str {
-    let ends_url = |letter: char| letter.is_whitespace() || "\"\\".contains(letter);
-    let first_word = text.split(ends_url).next().unwrap_or_default();
-    let line = text.lines().next().unwrap_or_default();
-    match line.find('@') {
-        Some(at) if at >= first_word.len() && starts_with_password(first_word) => &line[..=at],
-        Some(_) | None => first_word,
-    }
+/// Returns whether a character ends a URL in a message or in a line of JSON.
+fn ends_url(letter: char) -> bool {
+    letter.is_whitespace() || "\"\\".contains(letter)
 }
 
-/// Returns whether the first colon after a URL's scheme starts a password, because no port can follow it.
-fn starts_with_password(rest: &str) -> bool {
-    let Some((name, after_colon)) = rest.split_once(':') else { return false };
-    let is_host_or_path = name.contains(['[', '/']);
-    // A message may put punctuation right after a URL.
-    let port =
-        after_colon.split(['/', '?', '#', ':', ',', ';', ')', '.', '`', '\'']).next().unwrap_or_default();
-    !is_host_or_path && !port.bytes().all(|byte| byte.is_ascii_digit())
+/// Returns an equivalent URL, whose whole login [`without_logins`] finds in a text. Use it to store a URL that is printed later.
+#[doc(hidden)]
+#[must_use]
+pub fn with_encoded_login(url: &str) -> String {
+    let Some((before_host, rest)) = url.rsplit_once('@') else { return url.to_owned() };
+    let mut encoded = String::new();
+    for letter in before_host.chars() {
+        if ends_url(letter) {
+            encoded.extend(utf8_percent_encode(&letter.to_string(), NON_ALPHANUMERIC));
+        } else {
+            encoded.push(letter);
+        }
+    }
+    format!("{encoded}@{rest}")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{has_ambiguous_login, split_login, without_logins};
+    use super::{has_ambiguous_login, split_login, with_encoded_login, without_logins};
 
     #[test]
     fn a_password_that_was_not_encoded_is_neither_split_nor_printed() {
@@ -151,14 +151,14 @@ mod tests {
 
     #[test]
     fn a_password_with_spaces_or_quotes_is_not_printed_whatever_the_case_of_the_scheme() {
-        for (scheme, password) in [("http", "se cret"), ("https", "se\"cr\\et x"), ("HTTPS", "secret")] {
-            let text = format!("at {scheme}://ada:{password}@host:8/api by a@b");
-            assert_eq!(without_logins(&text), format!("at {scheme}://host:8/api by a@b"));
+        for (scheme, password) in [("http", "12 p@ss word"), ("https", "\"se\\cret"), ("HTTPS", "secret")] {
+            let url = format!("{scheme}://ada:{password}@host:8/api");
+            let stored = with_encoded_login(&url);
+            assert_eq!(split_login(&stored), split_login(&url));
+            assert_eq!(without_logins(&format!("{stored} by a@b")), format!("{scheme}://host:8/api by a@b"));
         }
-        for url in ["http://host:8", "http://host:8:", "http://host:", "http://[::1]:8", "http://host/a:b"] {
-            let text = format!("{url} refused a@b");
-            assert_eq!(without_logins(&text), text);
-        }
+        let line = r#"{"error":"see <http://db:8080>","owner":"ada@example"}"#;
+        assert_eq!(without_logins(line), line);
     }
 
     #[test]
