@@ -392,10 +392,11 @@ impl ReplicaSender {
             } else {
                 "see the replica's log"
             };
-            let replica = &self.parts.replica.name;
+            let replica = self.parts.replica_index;
+            let name = &self.parts.replica.name;
             let client = &body.kept.speaker;
             let so_far = self.refused;
-            tracing::warn!(target: LOG_TARGET, replica, ?client, %status, so_far, "a replica refused a request, which is dropped; {hint}");
+            tracing::warn!(target: LOG_TARGET, replica, name, ?client, %status, so_far, "a replica refused a request, which is dropped; {hint}");
         }
     }
 
