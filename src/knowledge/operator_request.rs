@@ -20,11 +20,8 @@ use std::{
 use crate::{
     conduct::Motion,
     operator_request::{
-        policy_list::PolicyList,
-        signer::{NonOperatorSigner, is_suspension, verify_single_signature},
-        source_owners::SourceChange,
-        target_list::TargetChange,
-        times_change::TimingChange,
+        policy_list::PolicyList, signer::NonOperatorSigner, source_owners::SourceChange,
+        target_list::TargetChange, times_change::TimingChange,
     },
     proposal::{ProposalAction, check_reason},
 };
@@ -36,8 +33,8 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_types::{
-    Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, SecretKey, Signature, TargetId, UnixMillis,
-    encode_pae, format_duration, from_strict_json,
+    Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, PublicKey, SecretKey, Signature, TargetId,
+    UnixMillis, encode_pae, format_duration, from_strict_json,
 };
 
 /// The DSSE payload type of an operator request.
@@ -457,7 +454,10 @@ impl VerifiedOperatorRequest {
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
         let body = envelope.unverified_body();
-        let non_operator = NonOperatorSigner::find(rules, &envelope, operators, governance);
+        // FOLD-O22: since rules 3, an owner's key is accepted, but only for a suspension.
+        let accepts_owner =
+            || rules.authenticates_by_key() && parse(body).is_ok_and(|request| is_suspension(&request));
+        let non_operator = NonOperatorSigner::find(&envelope, operators, governance, accepts_owner);
         let extra_key = non_operator.as_ref().map(|signer| &signer.as_operator.key);
         let keys = operators.iter().map(|(_, operator)| &operator.key).chain(extra_key);
         let signer = verify_single_signature(rules, &envelope, keys)?;
@@ -510,6 +510,32 @@ impl VerifiedOperatorRequest {
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
+    }
+}
+
+fn is_suspension(request: &OperatorRequest) -> bool {
+    matches!(request.request, OperatorAction::Suspend { .. })
+}
+
+/// Verifies that exactly one of `keys` has signed the request, and returns that key's ID.
+fn verify_single_signature<'a>(
+    rules: Rules,
+    envelope: &Envelope,
+    keys: impl IntoIterator<Item = &'a PublicKey>,
+) -> Result<KeyId, OperatorRequestError> {
+    let threshold = 1;
+    // FOLD-O25: since rules 3, the signature may cover the body's digest, for signers that limit a message's size.
+    let is_digest_signed = rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE;
+    let signed = if is_digest_signed {
+        let digest = digest_text(envelope.unverified_body());
+        let of_digest = Envelope::new(REQUEST_BY_DIGEST_TYPE, digest, envelope.signatures().to_vec());
+        of_digest.verify(REQUEST_BY_DIGEST_TYPE, keys, threshold)?
+    } else {
+        envelope.verify(OPERATOR_REQUEST_TYPE, keys, threshold)?
+    };
+    match signed.signers.as_slice() {
+        [signer] => Ok(*signer),
+        signers => Err(OperatorRequestError::Signatures(signers.len())),
     }
 }
 

@@ -18,7 +18,10 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use quorate_runtime::http::client::trust::{TrustStore, client_config, explain, parse_client_certificate};
+use quorate_runtime::{
+    http::client::trust::{TrustStore, client_config, explain, parse_client_certificate},
+    text_file::to_utf8,
+};
 use verifier::Verifier;
 
 /// The message `SSLRequest` of the Postgres protocol: its length, and its code.
@@ -134,7 +137,7 @@ fn read_pem(setting: &'static str, file: &str) -> Result<String, TlsSettingsErro
         file: file.to_owned(),
         error,
     })?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(String::from_utf8_lossy(&to_utf8(bytes)).into_owned())
 }
 
 fn without_brackets(host: &str) -> &str {
@@ -209,5 +212,23 @@ async fn accept_own_process(listener: UnixListener) -> io::Result<UnixStream> {
         if client.peer_cred()?.pid().map(i32::cast_unsigned) == Some(process::id()) {
             return Ok(client);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{env, fs, process, read_pem};
+
+    #[test]
+    fn a_pem_file_may_have_a_byte_order_mark_or_be_in_utf16() {
+        let pem = "-----BEGIN CERTIFICATE-----\r\n";
+        let marked = format!("\u{feff}{pem}");
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        let file = env::temp_dir().join(format!("quorate-test-{}.pem", process::id()));
+        for bytes in [marked.into_bytes(), utf16] {
+            fs::write(&file, bytes).unwrap();
+            assert_eq!(read_pem("sslrootcert", file.to_str().unwrap()).unwrap(), pem);
+        }
+        fs::remove_file(file).unwrap();
     }
 }
