@@ -3,11 +3,11 @@
 //! A replica dates a symptom by its samples, so any gap in the gauges makes old failures look new. The watcher
 //! therefore reports no attempts that a person may have answered. Invariant: each time only moves forward.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::EngineName;
+use crate::{Fleet, config::EngineName};
 use quorate_explain::remedies::Remedy;
 use quorate_types::{Millis, UnixMillis};
 
@@ -25,13 +25,22 @@ pub(crate) struct Resumes {
 }
 
 impl Resumes {
-    /// Stores the resumes that a replica reports for the pipelines of `engine`.
-    pub(crate) fn record(&mut self, engine: &EngineName, remedies: &[Remedy], now: UnixMillis) {
+    /// Stores the resumes that a replica reports for the pipelines that `engine` lists in `fleet`.
+    pub(crate) fn record(
+        &mut self,
+        engine: &EngineName,
+        fleet: &Fleet,
+        remedies: &[Remedy],
+        now: UnixMillis,
+    ) {
         let engine = engine.to_string();
-        for remedy in remedies.iter().filter(|remedy| remedy.applies_to(&engine)) {
+        let listed = BTreeSet::from_iter(fleet.entries().map(|entry| &entry.definition.labels.name));
+        let is_relevant = |remedy: &&Remedy| remedy.applies_to(&engine) && listed.contains(&remedy.pipeline);
+        for remedy in remedies.iter().filter(is_relevant) {
             let Some(resumed_at) = remedy.resumed_at else { continue };
             let latest = self.by_pipeline.entry(remedy.pipeline.clone()).or_default();
-            *latest = resumed_at.max(*latest);
+            // A stored time in the future would hide every failure until then.
+            *latest = resumed_at.min(now).max(*latest);
         }
         self.by_pipeline.retain(|_, resumed_at| now.since(*resumed_at) < RESUME_KEPT_FOR);
     }

@@ -20,7 +20,7 @@ use quorate_engines::{
 use quorate_explain::remedies::Remedy;
 use quorate_pager::{Sender, Text};
 use quorate_paging::{Channel, DeliveryState, Destination, Dispatcher, Ending, Incident, Urgency};
-use quorate_pipelines::Status;
+use quorate_pipelines::{Status, Trigger};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{UnixMillis, Utc};
 
@@ -204,7 +204,34 @@ fn failed_attempts_count_only_while_the_newest_is_recent() {
 }
 
 #[test]
+fn a_failure_that_another_pipeline_started_does_not_make_old_attempts_recent() {
+    let mut responses = dag("etl", &json!({}), "sssffff", NOW);
+    responses["dag_runs"][0]["run_type"] = json!("operator_triggered");
+    let fleet = read(&FleetMemory::default(), &[responses], NOW + 5);
+    let newest = fleet.entries["etl"].records.runs.iter().next_back().unwrap();
+    assert_eq!(newest.trigger, Trigger::Pipeline);
+    let mut resumes = Resumes::default();
+    resumes.restored_at = at(NOW - 1);
+    let gauges = list_gauges("airflow", Some(&fleet), &[], &resumes, |_| true);
+    assert_eq!(gauges.iter().find(|gauge| gauge.metric.name == "pipeline_failed_attempts").unwrap().value, 0);
+}
+
+#[test]
+fn a_resume_is_stored_only_for_a_listed_pipeline_and_never_in_the_future() {
+    let fleet = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfff", NOW)], NOW + 5);
+    let remedies = ["etl", "unlisted"].map(|name| Remedy {
+        pipeline: name.to_owned(),
+        resumed_at: Some(at(NOW + DAY)),
+        ..Remedy::default()
+    });
+    let mut resumes = Resumes::default();
+    resumes.record(&EngineName::default(), &fleet, &remedies, at(NOW + 5));
+    assert_eq!(["etl", "unlisted"].map(|name| resumes.latest(name)), [at(NOW + 5), UnixMillis::ZERO]);
+}
+
+#[test]
 fn failed_attempts_count_only_after_a_failure_that_follows_each_resume_and_restore() {
+    let fleet = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfff", NOW)], NOW + 5);
     let resumed = |engine: &str, minute| {
         let remedy = Remedy {
             engine: Some(engine.to_owned()),
@@ -213,9 +240,9 @@ fn failed_attempts_count_only_after_a_failure_that_follows_each_resume_and_resto
             ..Remedy::default()
         };
         let mut resumes = Resumes::default();
-        resumes.record(&EngineName::default(), &[remedy], at(minute));
+        resumes.record(&EngineName::default(), &fleet, &[remedy], at(minute));
         // The replica has forgotten it, and the watcher has restarted.
-        resumes.record(&EngineName::default(), &[], at(minute + 1));
+        resumes.record(&EngineName::default(), &fleet, &[], at(minute + 1));
         serde_json::from_value::<Resumes>(json!(resumes)).unwrap()
     };
     let mut restored = Resumes::default();
@@ -245,6 +272,10 @@ fn a_message_names_quorate_s_pause_also_after_it_has_ended() {
     paused.remember(|_| false);
     let resumed = read(&paused.memory, &flaky(false), NOW + 9);
     assert!(action(&resumed).starts_with("quorate had paused this DAG"));
+
+    let later = |runs| read(&resumed.memory, &[dag("etl", &json!({}), runs, NOW + 9 * 60)], NOW + 9 * 60 + 5);
+    assert!(action(&later("ssssfffffffffffffff")).starts_with("quorate had paused this DAG"));
+    assert!(!action(&later("ssssffffffssssssfff")).contains("paused"), "it has recovered in between");
 }
 
 fn broken_fleet() -> Fleet {

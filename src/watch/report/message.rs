@@ -17,7 +17,7 @@ use quorate_engines::{
 };
 use quorate_explain::text::{capitalize, format_date};
 use quorate_paging::{Labels, Message};
-use quorate_pipelines::{Labels as PipelineLabels, Reason, Status};
+use quorate_pipelines::{Labels as PipelineLabels, Pause, Reason, Status};
 use quorate_runtime::http::client::HttpError;
 use quorate_types::{Millis, UnixMillis};
 
@@ -387,7 +387,8 @@ fn name_for_command(name: &str) -> String {
 
 /// Describes what quorate has done about a pipeline.
 fn describe_action(entry: &Entry, noun: &str) -> String {
-    let Some(pause) = entry.records.pauses.iter().rfind(|pause| pause.is_by_quorate) else {
+    let newest_pause = entry.records.pauses.iter().rfind(|pause| pause.is_by_quorate);
+    let Some(pause) = newest_pause.filter(|pause| concerns_current_problem(pause, entry)) else {
         return entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned());
     };
     match (pause.during.end, &entry.paused_target) {
@@ -402,6 +403,13 @@ fn describe_action(entry: &Entry, noun: &str) -> String {
             format!("quorate had paused this {noun}, and it was resumed by {}.", format_date(end))
         }),
     }
+}
+
+/// Returns whether the pause lasts, no run has succeeded since it ended, or the problem began before it ended.
+fn concerns_current_problem(pause: &Pause, entry: &Entry) -> bool {
+    let Some(resumed_at) = pause.during.end else { return true };
+    let has_succeeded = entry.records.runs.iter().any(|run| run.succeeded_at() > Some(resumed_at));
+    !has_succeeded || entry.problem_start().is_some_and(|start| start <= resumed_at)
 }
 
 /// Returns the words for a pipeline's worst problem, which follow its name in a title.

@@ -124,7 +124,7 @@ impl EngineReader {
         if let Some(replica) = replica {
             match replica.fetch_remedies().await {
                 Ok(remedies) => {
-                    memory.resumes.record(name, &remedies, wall_clock());
+                    memory.resumes.record(name, fleet, &remedies, wall_clock());
                     fleet.apply_remedies(name, &remedies).await;
                 }
                 // Ignore a failure in the first read: the replica starts with the watcher, and takes longer.
