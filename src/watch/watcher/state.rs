@@ -40,41 +40,62 @@ pub(super) struct EngineMemory {
     pub(super) resumes: Resumes,
 }
 
+impl EngineMemory {
+    fn new(connector: &Connector) -> Self {
+        let namespace = connector.namespace().map(str::to_owned);
+        Self { url: connector.url().to_owned(), namespace, ..Self::default() }
+    }
+}
+
 impl WatchState {
     /// Reads the stored state, or creates an empty one. The state of an engine whose URL or namespace has
     /// changed is dropped, because it describes another installation.
     pub(super) fn read(directory: &Path, engines: &[(EngineName, Connector)]) -> (StateFile, Self) {
         let file = StateFile::read(directory);
+        let mut state = file.sender_state::<Self>().map_or_else(
+            || Self::create(directory, engines),
+            |stored| stored.without_changed_engines(engines),
+        );
+        if file.is_restored() {
+            for memory in state.engines.values_mut() {
+                memory.incidents.mark_as_restored();
+            }
+            // A restore often comes with a new URL, so this includes the engines without a stored state.
+            for (name, connector) in engines {
+                let memory =
+                    state.engines.entry(name.to_string()).or_insert_with(|| EngineMemory::new(connector));
+                memory.resumes.restored_at = wall_clock();
+            }
+        }
+        (file, state)
+    }
+
+    fn create(directory: &Path, engines: &[(EngineName, Connector)]) -> Self {
         let path = directory.join(STATE_FILE);
-        let Some(mut state) = file.sender_state::<Self>() else {
-            tracing::info!(
-                target: LOG_TARGET, path = %path.display(),
-                "no usable state was found, so this is a first start: one summary will list what is already broken; \
-                 if a watcher has run here before and left pages open, resolve those by hand"
-            );
-            // The ID must differ between watchers, so that one cannot end another's pages.
-            let first_url = engines.first().map(|(_, connector)| connector.url());
-            let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
-            let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
-            return (file, Self { sender_id, engines: BTreeMap::new(), history: History::default() });
-        };
+        tracing::info!(
+            target: LOG_TARGET, path = %path.display(),
+            "no usable state was found, so this is a first start: one summary will list what is already broken; \
+             if a watcher has run here before and left pages open, resolve those by hand"
+        );
+        // The ID must differ between watchers, so that one cannot end another's pages.
+        let first_url = engines.first().map(|(_, connector)| connector.url());
+        let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
+        let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
+        Self { sender_id, engines: BTreeMap::new(), history: History::default() }
+    }
+
+    fn without_changed_engines(mut self, engines: &[(EngineName, Connector)]) -> Self {
         for (name, connector) in engines {
             let name = name.to_string();
             let is_same = |memory: &EngineMemory| {
                 memory.url == connector.url() && memory.namespace.as_deref() == connector.namespace()
             };
-            if !state.engines.get(&name).is_some_and(is_same) {
+            if !self.engines.get(&name).is_some_and(is_same) {
                 tracing::info!(target: LOG_TARGET, engine = name, "this engine, its URL or its namespace is new, so one summary will list what is already broken");
-                state.engines.remove(&name);
+                self.engines.remove(&name);
             }
         }
-        if file.is_restored() {
-            for memory in state.engines.values_mut() {
-                memory.incidents.mark_as_restored();
-                memory.resumes.restored_at = wall_clock();
-            }
-        }
-        (file, state)
+        self
     }
 }
 
