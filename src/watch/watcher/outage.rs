@@ -11,11 +11,15 @@ use futures_util::future::join;
 use serde::Deserialize;
 
 use quorate_engines::reader::Time;
-use quorate_runtime::{http::client::ResponseLimits, prometheus::PrometheusClient};
+use quorate_runtime::{
+    http::client::ResponseLimits,
+    prometheus::{PrometheusClient, RequestError, RequestFailure},
+};
 use quorate_types::{Millis, UnixMillis, parse_duration};
 
-/// The longest wait for a range to pass. It is half of the default time after which a policy without data pages.
-const MAX_RANGE_WAIT: Millis = Millis::from_secs(5 * 60);
+/// The longest wait for a range or a lookback to pass. It is half of the default time after which a policy without
+/// data pages.
+const MAX_WAIT: Millis = Millis::from_secs(5 * 60);
 /// The default of Prometheus's flag `--query.lookback-delta`.
 const DEFAULT_LOOKBACK: Millis = Millis::from_secs(5 * 60);
 
@@ -25,6 +29,8 @@ pub(super) struct ServerStatus {
     started_at: Option<UnixMillis>,
     /// How long the server returns the last sample of a series that has no staleness marker.
     lookback: Option<Millis>,
+    /// Whether a part is unknown because of a failure that may pass, such as a timeout.
+    pub(super) should_retry: bool,
 }
 
 #[derive(Deserialize)]
@@ -43,12 +49,22 @@ impl ServerStatus {
             flags_client.get::<BTreeMap<String, String>>("/api/v1/status/flags", "", limits),
         )
         .await;
+        let should_retry = info.as_ref().is_err_and(is_transient) || flags.as_ref().is_err_and(is_transient);
         let lookback = flags.ok().and_then(|flags| parse_duration(flags.data.get("query.lookback-delta")?));
         Self {
             started_at: info.ok().map(|info| info.data.start_time.0),
             // Zero selects the default.
             lookback: lookback.filter(|lookback| *lookback > Millis::ZERO),
+            should_retry,
         }
+    }
+}
+
+const fn is_transient(error: &RequestError) -> bool {
+    match error.failure {
+        // The client reports a timeout as `TooLarge`.
+        RequestFailure::Unreachable | RequestFailure::Overloaded | RequestFailure::TooLarge => true,
+        RequestFailure::NotPrometheus | RequestFailure::Unauthorized | RequestFailure::InvalidQuery => false,
     }
 }
 
@@ -66,8 +82,8 @@ pub(super) fn unreliable_until(
     status: ServerStatus,
     failures: Option<Failures>,
 ) -> UnixMillis {
-    let range = longest_range(expression).min(MAX_RANGE_WAIT);
-    let lookback = status.lookback.unwrap_or(DEFAULT_LOOKBACK);
+    let range = longest_range(expression).min(MAX_WAIT);
+    let lookback = status.lookback.unwrap_or(DEFAULT_LOOKBACK).min(MAX_WAIT);
     // Repeated failures mean that the server may have missed scrapes, even if it has not restarted.
     let repeated = failures.filter(|failures| failures.first < failures.last);
     let after_failures = repeated.map_or(UnixMillis::ZERO, |failures| failures.last.plus(range));
@@ -93,7 +109,7 @@ fn longest_range(expression: &str) -> Millis {
 
 #[cfg(test)]
 mod tests {
-    use super::{Failures, ServerStatus, UnixMillis, longest_range, unreliable_until};
+    use super::{Failures, Millis, ServerStatus, UnixMillis, longest_range, unreliable_until};
 
     #[test]
     fn the_longest_range_includes_subqueries_and_no_character_class() {
@@ -103,6 +119,13 @@ mod tests {
             expressions.map(|expression| longest_range(expression).as_millis() / 1_000),
             [0, 90, 3_600]
         );
+    }
+
+    #[test]
+    fn a_long_lookback_withholds_results_for_only_five_minutes() {
+        let lookback = Some(Millis::from_secs(3_600));
+        let status = ServerStatus { started_at: Some(UnixMillis::ZERO), lookback, should_retry: false };
+        assert_eq!(unreliable_until("sum(x)", status, None), UnixMillis::new(300_000));
     }
 
     #[test]
@@ -117,7 +140,7 @@ mod tests {
             ("failures of a server without a status", "sum(x)", None, Some((1_000, 1_090)), 1_300),
             ("one failure of such a server", "rate(x[2m])", None, Some((1_000, 1_000)), 0),
         ] {
-            let status = ServerStatus { started_at: started_at.map(time), lookback: None };
+            let status = ServerStatus { started_at: started_at.map(time), ..ServerStatus::default() };
             let failures = failures.map(|(first, last)| Failures { first: time(first), last: time(last) });
             assert_eq!(unreliable_until(expression, status, failures), time(expected), "{case}");
         }

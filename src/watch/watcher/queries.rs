@@ -37,6 +37,9 @@ const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// them is still on time.
 const CATCH_UP_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4 * MAX_RESPONSE_BYTES };
+/// How often the server's status is requested, once in each interval, before it counts as having none. With the
+/// default interval, the last posted value outlasts these attempts.
+const MAX_STATUS_ATTEMPTS: u32 = 6;
 /// The period whose series a new watcher restores. A series that has left the result gets `missing` for this long.
 const RESTORED_PERIOD: Millis = Millis::from_secs(15 * 60);
 /// It limits that period to 90 values for each series.
@@ -54,8 +57,10 @@ pub(crate) struct RunningQuery {
     recent: RecentSeries,
     /// Whether any request has succeeded.
     has_responded: bool,
-    /// The requests that have failed since the last success.
+    /// The failed requests that `withheld_until` does not yet account for.
     failures: Option<Failures>,
+    /// How often in a row the server's status could not be read. It is zero unless another attempt follows.
+    failed_status_attempts: u32,
     withheld_until: UnixMillis,
 }
 
@@ -68,6 +73,7 @@ impl RunningQuery {
             recent: RecentSeries::default(),
             has_responded: false,
             failures: None,
+            failed_status_attempts: 0,
             withheld_until: UnixMillis::ZERO,
         };
         settings.queries.iter().map(start).collect()
@@ -85,7 +91,7 @@ impl RunningQuery {
     /// Returns the gauge's values at `at`. For a while after an outage of the server, it returns none.
     async fn evaluate(&mut self, at: UnixMillis) -> Result<BTreeMap<Labels, f64>, QueryError> {
         let response = self.request(at).await.inspect_err(|_| self.record_failure(at))?;
-        if !self.has_responded || self.failures.is_some() {
+        if !self.has_responded || self.failures.is_some() || self.failed_status_attempts > 0 {
             self.catch_up(at).await;
         }
         let values = self.query.read(&response, at, &mut self.recent)?;
@@ -119,6 +125,13 @@ impl RunningQuery {
         };
         let (status, ()) = join(ServerStatus::fetch(&client, CATCH_UP_LIMITS), restore).await;
         self.has_responded = true;
+        if status.should_retry && self.failed_status_attempts + 1 < MAX_STATUS_ATTEMPTS {
+            // The server may have just restarted, so withhold this result and ask again in the next interval.
+            self.failed_status_attempts += 1;
+            self.withheld_until = self.withheld_until.max(at);
+            return;
+        }
+        self.failed_status_attempts = 0;
 
         let until = unreliable_until(&self.query.expression, status, self.failures.take());
         self.withheld_until = self.withheld_until.max(until);
@@ -240,6 +253,8 @@ fn to_incident(mut errors: Vec<String>, since: UnixMillis, url: &str) -> Inciden
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
     use axum::{Router, extract::RawQuery, http::StatusCode, routing::get};
     use serde_json::{Value, json};
     use tokio::net::TcpListener;
@@ -250,8 +265,19 @@ mod tests {
     /// `server_start`, and has a lookback of four minutes. Its only series left the result after second 3,500, and
     /// the request for second 3,800 fails.
     async fn evaluate(server_start: &str, seconds: &[u64]) -> Vec<String> {
+        evaluate_with_status_errors(server_start, Vec::new(), seconds).await
+    }
+
+    /// Works like [`evaluate`], but the first requests for the server's start fail with `errors`.
+    async fn evaluate_with_status_errors(
+        server_start: &str,
+        errors: Vec<StatusCode>,
+        seconds: &[u64],
+    ) -> Vec<String> {
+        let errors = Arc::new(Mutex::new(errors.into_iter()));
         let body = |data: Value| json!({ "data": data }).to_string();
         let info = body(json!({ "startTime": server_start }));
+        let runtime_info = move || async move { errors.lock().unwrap().next().map_or(Ok(info), Err) };
         let flags = body(json!({ "query.lookback-delta": "4m" }));
         let query_range = move |RawQuery(parameters): RawQuery| async move {
             let parameters = parameters.unwrap_or_default();
@@ -263,7 +289,7 @@ mod tests {
             Ok(body(json!({ "result": Vec::from_iter(is_past.then_some(series)) })))
         };
         let server = Router::new()
-            .route("/api/v1/status/runtimeinfo", get(|| async { info }))
+            .route("/api/v1/status/runtimeinfo", get(runtime_info))
             .route("/api/v1/status/flags", get(|| async { flags }))
             .route(GaugeQuery::PATH, get(query_range));
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
@@ -281,6 +307,7 @@ mod tests {
             recent: RecentSeries::default(),
             has_responded: false,
             failures: None,
+            failed_status_attempts: 0,
             withheld_until: UnixMillis::ZERO,
         };
         let mut gauges = Vec::new();
@@ -297,6 +324,19 @@ mod tests {
     async fn a_new_watcher_delays_missing_and_then_gives_it_to_a_series_that_left_earlier() {
         let gauges = evaluate("1970-01-01T00:00:00Z", &[3_600, 3_740, 3_750]).await;
         assert_eq!(gauges, ["{}", "{}", "{{queue: a}: 0.0}"]);
+    }
+
+    #[tokio::test]
+    async fn a_status_that_fails_with_a_server_error_is_requested_again_up_to_six_times() {
+        let seconds = [3_600, 3_750, 3_760, 3_770, 3_780, 3_790, 3_830, 3_840];
+        for (errors, withheld) in [
+            (vec![StatusCode::SERVICE_UNAVAILABLE], 7),
+            (vec![StatusCode::SERVICE_UNAVAILABLE; 9], 5),
+            (vec![StatusCode::NOT_FOUND], 1),
+        ] {
+            let gauges = evaluate_with_status_errors("1970-01-01T00:59:50Z", errors, &seconds).await;
+            assert_eq!(gauges.iter().position(|gauge| gauge != "{}"), Some(withheld));
+        }
     }
 
     #[tokio::test]
