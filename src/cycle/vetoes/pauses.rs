@@ -54,14 +54,24 @@ pub fn list_resumes(state: &ReplicatedState) -> BTreeMap<usize, UnixMillis> {
 fn last_resume_at_cap(state: &ReplicatedState, template: &Template, group: &[usize]) -> Option<UnixMillis> {
     let cap = state.genesis().governance.pause_cap(&template.policy.name, group.len());
     let ended = Vec::from_iter(group.iter().filter_map(|index| pause_ended_by_person(state, *index)));
-    let still_paused =
-        group.iter().filter(|index| has_capped_pause(state, **index) && !state.is_taken_over(**index));
-    let paused_since =
-        Vec::from_iter(still_paused.filter_map(|index| last_applied_plan(state.target(*index)?)));
+    let not_stopped = group.iter().filter(|index| !state.is_taken_over(**index));
+    let paused_since = Vec::from_iter(not_stopped.filter_map(|index| capped_pause_start(state, *index)));
     let was_full = |time: &UnixMillis| {
         let since_ended = ended.iter().filter(|pause| (pause.start..=pause.end).contains(time)).count();
         let lasting = paused_since.iter().filter(|start| *start <= time).count();
         since_ended + lasting >= cap
     };
     ended.iter().map(|pause| pause.end).filter(was_full).max()
+}
+
+/// Returns when the current pause of the target at `index` began, if it counts towards a cap. The start of a pause of
+/// unknown origin is not recorded, so it is zero.
+fn capped_pause_start(state: &ReplicatedState, index: usize) -> Option<UnixMillis> {
+    if state.has_pause_of_unknown_origin(index) {
+        Some(UnixMillis::ZERO)
+    } else if has_capped_pause(state, index) {
+        last_applied_plan(state.target(index)?)
+    } else {
+        None
+    }
 }

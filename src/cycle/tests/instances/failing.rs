@@ -91,6 +91,8 @@ fn a_pause_that_a_recovery_has_lost_counts_towards_the_cap() {
     let targets = TargetSelection::These(["a", "b", "c", "d"].map(dag_target_id).into());
     fleet.commit_operator_request(&[0], OperatorAction::Resume { targets, seen: [(KeyId::ZERO, 0)].into() });
     assert_eq!(fail(&mut fleet, &["b", "c", "d"]).len(), 2);
+    fleet.report_dag_state("b", RUNNING);
+    assert_eq!(list_resumes(fleet.state()).len(), 6, "the cap was full, so the resume concerns every target");
 }
 
 #[test]
