@@ -133,7 +133,7 @@ fn list_other_pauses(state: &ReplicatedState) -> Vec<Remedy> {
         // A remedy on the same target names the engine too.
         let (engine, pipeline) = match own_remedies.first() {
             Some(policy) => pipeline_of(policy)?,
-            None => (None, pipeline_name(target.id.as_str(), target.labels.get("dag_id")).to_owned()),
+            None => (None, pipeline_name(target.id.as_str(), target.labels.get("dag_id"))?.to_owned()),
         };
         let other_target = Some(target.id.to_string());
         Some(Remedy { engine, pipeline, has_paused: true, other_target, ..Remedy::default() })
@@ -145,10 +145,10 @@ fn list_other_pauses(state: &ReplicatedState) -> Vec<Remedy> {
         .collect()
 }
 
-/// Returns the name of the pipeline that a target switches: its label `dag_id`, or else the part of its ID after
-/// `ENGINE/KIND/`, or else the whole ID.
-fn pipeline_name<'a>(target_id: &'a str, dag_id: Option<&'a String>) -> &'a str {
-    dag_id.map_or_else(|| target_id.splitn(3, '/').nth(2).unwrap_or(target_id), String::as_str)
+/// Returns the name of the DAG that a target switches: its label `dag_id`, or else the part of its ID after
+/// `airflow/dag/`. Any other target may share a pipeline's name by chance, so it has none.
+fn pipeline_name<'a>(target_id: &'a str, dag_id: Option<&'a String>) -> Option<&'a str> {
+    dag_id.map(String::as_str).or_else(|| target_id.strip_prefix("airflow/dag/"))
 }
 
 fn has_paused(state: &ReplicatedState, policy: &Policy, target: usize) -> bool {
@@ -171,10 +171,10 @@ mod tests {
     use super::pipeline_name;
 
     #[test]
-    fn a_target_without_a_remedy_names_its_pipeline() {
-        assert_eq!(pipeline_name("airflow/dag/orders", None), "orders");
-        assert_eq!(pipeline_name("kubernetes/cronjob/data/etl", None), "data/etl");
-        assert_eq!(pipeline_name("orders", None), "orders");
-        assert_eq!(pipeline_name("nightly", Some(&"orders".to_owned())), "orders");
+    fn a_target_without_a_remedy_names_a_pipeline_only_if_it_is_a_dag() {
+        assert_eq!(pipeline_name("airflow/dag/orders", None), Some("orders"));
+        assert_eq!(pipeline_name("kafka/consumer/orders", None), None);
+        assert_eq!(pipeline_name("orders", None), None);
+        assert_eq!(pipeline_name("nightly", Some(&"orders".to_owned())), Some("orders"));
     }
 }
