@@ -8,7 +8,6 @@ mod history;
 mod logs;
 mod pools;
 mod schedule;
-mod task_limits;
 mod wire;
 
 pub(crate) use dag::find_next_due;
@@ -19,7 +18,6 @@ use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use self::dag::to_listing;
-use self::task_limits::ListedLimits;
 use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag, TRIGGERER};
 use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
 use crate::{
@@ -43,7 +41,6 @@ const OPEN_STATES: &str = "state=queued&state=running";
 #[derive(Clone, Debug)]
 pub struct AirflowReader {
     api: AirflowApi,
-    limits: ListedLimits,
 }
 
 impl Reader for AirflowReader {
@@ -120,8 +117,8 @@ impl Reader for AirflowReader {
 
 impl AirflowReader {
     #[must_use]
-    pub fn new(api: AirflowApi) -> Self {
-        Self { api, limits: ListedLimits::default() }
+    pub const fn new(api: AirflowApi) -> Self {
+        Self { api }
     }
 
     /// Returns the state of each component that this Airflow has.
@@ -153,7 +150,6 @@ impl AirflowReader {
     async fn list_dags(&self, now: UnixMillis) -> Result<Listing, RequestError> {
         let dags_path = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
         let dags = self.api.list(dags_path, |dag: &ListedDag| dag.dag_id.clone()).await?;
-        self.limits.replace(dags.values());
         let errors_path = format!("{}/importErrors?order_by=import_error_id", self.base());
         let errors = self
             .api

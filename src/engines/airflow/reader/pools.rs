@@ -4,7 +4,7 @@
 
 use serde::Deserialize;
 
-use super::{AirflowReader, query_time, task_limits::ActiveTasks};
+use super::{AirflowReader, query_time};
 use crate::{
     RequestError,
     airflow::{Page, page_path},
@@ -32,10 +32,8 @@ struct ListedPool {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct WaitingTask {
-    pub(super) dag_id: String,
-    pub(super) dag_run_id: String,
-    pub(super) task_id: String,
+struct WaitingTask {
+    dag_id: String,
     pool_slots: u64,
     /// Airflow 2 lacks it.
     scheduled_when: Option<Time>,
@@ -49,7 +47,7 @@ impl ListedPool {
 
 impl AirflowReader {
     /// Reads the load of every pool. A backlog takes two more requests, so only [`MAX_BACKLOGS`] are read,
-    /// and the others are unknown. The DAGs must have been listed before, because the listing has their limits.
+    /// and the others are unknown.
     pub(super) async fn list_pools(
         &self,
         can_run: impl Fn(&str) -> bool,
@@ -70,7 +68,6 @@ impl AirflowReader {
             (is_fixed, pool.open_slots(), std::cmp::Reverse(pool.scheduled_slots))
         });
         let mut backlogs_read = 0;
-        let mut active = ActiveTasks::default();
         let mut pools = Vec::new();
         for pool in listed {
             let slots = u64::try_from(pool.slots).ok();
@@ -79,7 +76,7 @@ impl AirflowReader {
                 Some(Backlog::default())
             } else if backlogs_read < MAX_BACKLOGS {
                 backlogs_read += 1;
-                self.read_backlog(&pool, &can_run, &mut active, now).await?
+                self.read_backlog(&pool, &can_run, now).await?
             } else {
                 None
             };
@@ -94,26 +91,22 @@ impl AirflowReader {
         &self,
         pool: &ListedPool,
         can_run: impl Fn(&str) -> bool,
-        active: &mut ActiveTasks,
         now: UnixMillis,
     ) -> Result<Option<Backlog>, RequestError> {
         let in_pool = format!("pool={}", percent_encode_value(&pool.name));
         let list = format!("{}?{in_pool}&state=scheduled", self.all_tasks_path());
         let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, 0))).await?;
-        let has_more_pages = page.entries.len() < page.total_entries;
-        let mut tasks = page.entries;
-        tasks.retain(|task| can_run(&task.dag_id));
-        // If the tasks of paused DAGs fill the whole page, others may be waiting on later pages.
-        if tasks.is_empty() && has_more_pages {
-            return Ok(None);
-        }
-        // A task may need several slots. One that fits waits for something else.
-        tasks.retain(|task| task.pool_slots > pool.open_slots());
-        // A full pool is not the cause of a wait if the task is also at a limit of its DAG.
-        let blocked_by_pool = self.select_below_limits(tasks, active).await?;
+        let unpaused = Vec::from_iter(page.entries.iter().filter(|task| can_run(&task.dag_id)));
+        // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
+        // One that does not fit counts even at that limit. Otherwise a pool that has grown to the limit would show no
+        // backlog, shrink while its slots are in use, and grow again.
+        let blocked_by_pool =
+            Vec::from_iter(unpaused.iter().filter(|task| task.pool_slots > pool.open_slots()));
         let waiting = blocked_by_pool.len() as u64;
         if waiting == 0 {
-            return Ok(Some(Backlog::default()));
+            // If the tasks of paused DAGs fill the whole page, others may be waiting on later pages.
+            let is_crowded_out = unpaused.is_empty() && page.entries.len() < page.total_entries;
+            return Ok(if is_crowded_out { None } else { Some(Backlog::default()) });
         }
         // The backlog is moving if one of the pool's tasks has ended recently, while these were waiting.
         let oldest_wait =
@@ -126,42 +119,34 @@ impl AirflowReader {
 
 #[cfg(test)]
 mod tests {
-    use axum::{
-        Json, Router,
-        extract::{Path, RawQuery},
-        routing::get,
-    };
+    use axum::{Json, Router, extract::RawQuery, routing::get};
     use serde_json::{Value, json};
 
     use super::{AirflowReader, Backlog, UnixMillis};
     use crate::{
         Login,
-        airflow::{AirflowApi, PAGE_SIZE},
+        airflow::AirflowApi,
         testing::{LIMITS, serve},
     };
 
-    /// Returns `count` instances of one task. `name` is `DAG/run/task`.
-    fn tasks(count: usize, name: &str, state: &str) -> Vec<Value> {
-        let ids = Vec::from_iter(name.split('/'));
-        let task = json!({"dag_id": ids[0], "dag_run_id": ids[1], "task_id": ids[2], "state": state, "pool_slots": 1});
+    fn tasks(count: usize, state: &str) -> Vec<Value> {
+        let task = json!({"dag_id": "etl", "dag_run_id": "today", "task_id": "load", "state": state, "pool_slots": 1});
         vec![task; count]
     }
 
-    /// Reads the backlog of a full pool, for which three instances of `etl/today/load` wait.
-    async fn read_backlog(has_task_limits: bool, other_tasks: Vec<Value>) -> Backlog {
-        let all_tasks = [tasks(3, "etl/today/load", "scheduled"), other_tasks].concat();
-        let list_tasks = async move |Path(dag): Path<String>, RawQuery(query): RawQuery| {
+    /// Reads the backlog of a pool whose `slots` are all used by one run, which has three more tasks waiting.
+    /// The DAG has Airflow's default limit of 16 active tasks.
+    async fn read_backlog(slots: usize, other_tasks: Vec<Value>) -> Backlog {
+        let all_tasks = [tasks(slots, "running"), tasks(3, "scheduled"), other_tasks].concat();
+        let list_tasks = async move |RawQuery(query): RawQuery| {
             let query = query.unwrap();
-            let matches = |task: &&Value| {
-                let state = format!("state={}&", task["state"].as_str().unwrap());
-                query.contains(&state) && (dag == "~" || task["dag_id"] == dag)
-            };
+            let matches =
+                |task: &&Value| query.contains(&format!("state={}&", task["state"].as_str().unwrap()));
             let found = Vec::from_iter(all_tasks.iter().filter(matches));
-            Json(json!({"task_instances": found[..found.len().min(PAGE_SIZE)], "total_entries": found.len()}))
+            Json(json!({"task_instances": found, "total_entries": found.len()}))
         };
-        let dag =
-            json!({"dag_id": "etl", "max_active_tasks": 16, "has_task_concurrency_limits": has_task_limits});
-        let pool = json!({"name": "db", "slots": 2, "occupied_slots": 2, "scheduled_slots": 3});
+        let dag = json!({"dag_id": "etl", "max_active_tasks": 16});
+        let pool = json!({"name": "db", "slots": slots, "occupied_slots": slots, "scheduled_slots": 3});
         let airflow = Router::new()
             .route("/api/v2/dags", get(Json(json!({"dags": [dag], "total_entries": 1}))))
             .route("/api/v2/pools", get(Json(json!({"pools": [pool], "total_entries": 1}))))
@@ -173,30 +158,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tasks_at_a_limit_of_their_dag_do_not_wait_for_the_pool() {
-        let crowd = || tasks(150, "other/today/load", "running");
-        let rows = [
-            (false, tasks(8, "etl/today/load", "running"), 3),
-            (false, tasks(16, "etl/today/extract", "running"), 0),
-            // One task has just ended, and the next has not started yet.
-            (false, tasks(15, "etl/today/load", "running"), 0),
-            (false, tasks(16, "etl/yesterday/load", "running"), 3),
-            (false, tasks(16, "etl/today/load", "deferred"), 3),
-            (true, tasks(2, "etl/today/load", "running"), 0),
-            (true, tasks(1, "etl/yesterday/load", "deferred"), 0),
-            (true, tasks(2, "etl/today/extract", "running"), 3),
-            // The active tasks of all DAGs do not fit in one page.
-            (true, crowd(), 3),
-            (false, [crowd(), tasks(16, "etl/today/load", "queued")].concat(), 0),
-            (
-                false,
-                [tasks(100, "etl/yesterday/load", "running"), tasks(16, "etl/today/load", "running")]
-                    .concat(),
-                0,
-            ),
-        ];
-        for (row, (has_task_limits, active, expected)) in rows.into_iter().enumerate() {
-            assert_eq!(read_backlog(has_task_limits, active).await.waiting, expected, "row {row}");
+    async fn a_backlog_remains_when_its_pool_has_doubled_and_is_full_again() {
+        for slots in [6, 12, 8, 16] {
+            let backlog = read_backlog(slots, tasks(1, "success")).await;
+            assert_eq!(backlog.waiting, 3, "{slots} slots");
+            assert!(backlog.is_moving, "{slots} slots");
         }
     }
 
@@ -204,8 +170,7 @@ mod tests {
     async fn a_backlog_moves_however_its_tasks_end() {
         for (state, is_moving) in [("success", true), ("failed", true), ("skipped", true), ("running", false)]
         {
-            let backlog = read_backlog(false, tasks(1, "etl/today/load", state)).await;
-            assert_eq!(backlog.is_moving, is_moving, "{state}");
+            assert_eq!(read_backlog(2, tasks(1, state)).await.is_moving, is_moving, "{state}");
         }
     }
 }

@@ -29,8 +29,6 @@ pub(super) struct ListedDag {
     pub(super) timetable_summary: Option<String>,
     pub(super) schedule_interval: Option<ScheduleInterval>,
     pub(super) max_active_runs: Option<i64>,
-    pub(super) max_active_tasks: Option<i64>,
-    pub(super) has_task_concurrency_limits: Option<bool>,
     pub(super) max_consecutive_failed_dag_runs: Option<i64>,
     #[serde(alias = "next_dagrun_create_after")]
     pub(super) next_dagrun_run_after: Option<Time>,
