@@ -174,9 +174,18 @@ impl Definition {
             DueTimes::Moving(next) => {
                 unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
             }
-            DueTimes::SinceLastRun { timetables, after } => planned
-                .and_then(unless_created)
-                .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
+            DueTimes::SinceLastRun { timetables, after } => {
+                let last_activity = last_due.unwrap_or_default().max(*after);
+                let excused_until = last_activity.max(self.changed.unwrap_or_default());
+                // A possible change does not excuse a time that was already owed, and that the schedule still has.
+                let already_owed = records.next_due.filter(|due| {
+                    last_activity < *due && *due <= excused_until && is_due_at(timetables, *due)
+                });
+                planned
+                    .and_then(unless_created)
+                    .or(already_owed)
+                    .or_else(|| first_due_after(timetables, excused_until))
+            }
             DueTimes::SinceLastSuccess { timetables, after } => {
                 // A paused pipeline misses nothing after its last run.
                 let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
@@ -274,6 +283,10 @@ impl Definition {
             None => self.blocking_run(runs).map(|run| Cause::BlockedByRun(bounded_text(&run.id))),
         }
     }
+}
+
+pub(super) fn is_due_at(timetables: &[Timetable], time: UnixMillis) -> bool {
+    first_due_after(timetables, time.minus(Millis::new(1))) == Some(time)
 }
 
 /// Adds a missed run for each due time from `after` to `until` that has neither a record nor a later success.

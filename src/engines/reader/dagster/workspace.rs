@@ -16,13 +16,13 @@ use crate::{
     facts::{Blocker, LoadError, Unscheduled, bounded_text},
     reader::{
         Definition, DueTimes, Listing, bounded_labels,
-        definition::{TriggerFailure, to_tag},
+        definition::{TriggerFailure, is_due_at, to_tag},
         time::from_seconds,
-        timetable::{RepeatedHour, Timetable, first_due_after},
+        timetable::{RepeatedHour, Timetable},
     },
 };
 use quorate_pipelines::Labels;
-use quorate_types::{Millis, UnixMillis, null_as_empty};
+use quorate_types::{UnixMillis, null_as_empty};
 
 #[derive(Deserialize)]
 struct WorkspaceData {
@@ -243,6 +243,7 @@ impl Instigator {
         is_current.then(|| TriggerFailure { since: tick.time(), error })
     }
 
+    /// Translates a schedule or sensor. `loaded` is when its code location was last loaded.
     fn to_definition(
         &self,
         names: Names<'_>,
@@ -261,43 +262,39 @@ impl Instigator {
             source: Some(bounded_text(names.location)),
             trigger_failure: self.failure(),
             created: self.started(),
-            due_times: self.due_times(loaded, now),
+            // Dagster does not record when a schedule was changed, but the change is no newer than the load.
+            changed: self.may_have_changed().then_some(loaded),
+            due_times: self.due_times(now),
             ..Definition::default()
         }
     }
 
     /// Returns a schedule's timetables, and the time after which a due time without a run counts as missed.
-    /// `loaded` is when its code location was last loaded.
-    fn due_times(&self, loaded: UnixMillis, now: UnixMillis) -> DueTimes {
+    fn due_times(&self, now: UnixMillis) -> DueTimes {
         let Some(cron) = &self.cron else { return DueTimes::Unknown };
         let timetables = self.parse_timetables(cron);
         let last_tick = self.state.ticks.first().map(Tick::time);
-        let after = match last_tick.max(self.started()) {
-            // Dagster does not record when a schedule was changed, but the change is no newer than the load.
-            Some(last_activity) if self.may_have_changed(&timetables) => last_activity.max(loaded),
-            // Nothing was missed up to the last tick or the schedule's start.
-            Some(last_activity) => last_activity,
-            // The daemon has not seen the schedule yet.
-            None => now,
-        };
+        // Nothing was missed up to the last tick or the schedule's start. Without either, the daemon has not seen the
+        // schedule yet.
+        let after = last_tick.max(self.started()).unwrap_or(now);
         // Ticks older than the limit are not read, so they cannot be missed.
         DueTimes::SinceLastRun { timetables, after: after.max(oldest_tick_time(now)) }
     }
 
-    /// Returns whether a schedule may have had other due times than `timetables` at its last tick, or at its start
+    /// Returns whether a schedule may have had other due times than today at its last tick, or at its start
     /// if it has had no tick since.
-    fn may_have_changed(&self, timetables: &[Timetable]) -> bool {
+    fn may_have_changed(&self) -> bool {
+        let Some(cron) = &self.cron else { return false };
         let cron_at_start = self.state.schedule.as_ref().map(|schedule| &schedule.cron);
-        let replaced_cron = cron_at_start.filter(|cron| Some(*cron) != self.cron.as_ref());
-        let last_tick = self.state.ticks.first().map(Tick::time);
-        let Some(tick) = last_tick.filter(|tick| Some(*tick) >= self.started()) else {
-            return replaced_cron.is_some();
-        };
-        // A tick that both expressions have, as after a time was added, can be from before the change.
-        let fits_replaced_cron =
-            replaced_cron.is_some_and(|cron| is_due_at(&self.parse_timetables(cron), tick));
+        // Any number of changes can lie between the two expressions, so no tick's time proves that it is newer than all.
+        if cron_at_start.is_some_and(|at_start| at_start != cron) {
+            return true;
+        }
         // Dagster keeps no earlier time zone, so only the tick's time shows a change of the zone.
-        fits_replaced_cron || !is_due_at(timetables, tick)
+        let last_tick = self.state.ticks.first().map(Tick::time);
+        last_tick.is_some_and(|tick| {
+            Some(tick) >= self.started() && !is_due_at(&self.parse_timetables(cron), tick)
+        })
     }
 
     /// Parses one or several cron expressions in the schedule's time zone, and leaves out the unsupported ones.
@@ -312,10 +309,6 @@ impl Instigator {
     }
 }
 
-fn is_due_at(timetables: &[Timetable], time: UnixMillis) -> bool {
-    first_due_after(timetables, time.minus(Millis::new(1))) == Some(time)
-}
-
 /// Adds the location to the names that several pipelines have.
 fn qualify_repeated_names(pipelines: &mut [Definition]) {
     let mut seen = BTreeSet::new();
@@ -328,23 +321,32 @@ fn qualify_repeated_names(pipelines: &mut [Definition]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{DueTimes, Instigator, first_due_after, from_seconds, json};
+    use quorate_pipelines::Pipeline;
+
+    use super::{Instigator, Names, from_seconds, json};
 
     const HOUR: f64 = 3_600.0;
     const AT_THREE: &str = "0 3 * * *";
 
-    /// Checks the first owed hour of a schedule that was started at hour 0 with [`AT_THREE`], and now has
-    /// `cron` and `zone`. Its location was loaded at hour 20.
-    fn check_first_owed_hour(cron: &str, zone: &str, last_tick_hour: Option<f64>, expected_hour: f64) {
+    /// Updates `records` from a schedule that was started at hour 0 with [`AT_THREE`], and now has `cron` and `zone`.
+    /// It is read an hour after its location was loaded.
+    fn read(records: &mut Pipeline, cron: &str, zone: &str, last_tick_hour: Option<f64>, loaded_hour: f64) {
         let ticks = Vec::from_iter(last_tick_hour.map(|hour| json!({ "timestamp": hour * HOUR })));
         let state =
             json!({ "status": "RUNNING", "schedule": { "start": 0.0, "cron": AT_THREE }, "ticks": ticks });
         let schedule = json!({ "name": "s", "tags": [], "cron": cron, "zone": zone, "state": state });
         let schedule: Instigator = serde_json::from_value(schedule).expect("it is a schedule");
-        let due_times = schedule.due_times(from_seconds(20.0 * HOUR), from_seconds(21.0 * HOUR));
-        let DueTimes::SinceLastRun { timetables, after } = due_times else { panic!("it has a cron") };
-        let expected = from_seconds(expected_hour * HOUR);
-        assert_eq!(first_due_after(&timetables, after), Some(expected), "{cron} in {zone}");
+        let names = Names { location: "l", repository: "r", job: "j", trigger: "s", is_schedule: true };
+        let now = from_seconds((loaded_hour + 1.0) * HOUR);
+        let definition = schedule.to_definition(names, Vec::new(), from_seconds(loaded_hour * HOUR), now);
+        definition.describe(records, None, now);
+    }
+
+    /// Checks the first owed hour at first sight of a schedule whose location was loaded at hour 20.
+    fn check_first_owed_hour(cron: &str, zone: &str, last_tick_hour: Option<f64>, expected_hour: f64) {
+        let mut records = Pipeline::default();
+        read(&mut records, cron, zone, last_tick_hour, 20.0);
+        assert_eq!(records.next_due, Some(from_seconds(expected_hour * HOUR)), "{cron} in {zone}");
     }
 
     #[test]
@@ -352,12 +354,30 @@ mod tests {
         check_first_owed_hour("0 6 * * *", "UTC", Some(3.0), 30.0);
         check_first_owed_hour("0 6 * * *", "UTC", None, 30.0);
         check_first_owed_hour("0 3,6 * * *", "UTC", Some(3.0), 27.0);
+        // The tick can be from a second expression, `0 6 * * *`, which Dagster has not stored.
+        check_first_owed_hour("0 6,9 * * *", "UTC", Some(6.0), 30.0);
         check_first_owed_hour(AT_THREE, "Etc/GMT+5", Some(3.0), 32.0);
     }
 
     #[test]
-    fn a_reload_hides_no_missed_run_of_a_schedule_that_has_not_changed_since_its_last_tick() {
+    fn a_reload_hides_no_missed_run_of_a_schedule_that_has_not_changed() {
         check_first_owed_hour(AT_THREE, "UTC", None, 3.0);
-        check_first_owed_hour("0 6,9 * * *", "UTC", Some(6.0), 9.0);
+    }
+
+    #[test]
+    fn a_watched_schedule_that_was_changed_and_later_stops_owes_its_run_across_reloads() {
+        let reads = [
+            ("healthy", "0 6 * * *", 6.0, 7.0, 30.0),
+            ("a time is added", "0 6,9 * * *", 6.0, 20.0, 30.0),
+            ("it has stopped", "0 6,9 * * *", 6.0, 40.0, 30.0),
+            ("the next day's deploy", "0 6,9 * * *", 6.0, 64.0, 30.0),
+            ("it ticks again", "0 6,9 * * *", 78.0, 79.0, 81.0),
+            ("the next time is removed", "0 6 * * *", 78.0, 82.0, 102.0),
+        ];
+        let mut records = Pipeline::default();
+        for (case, cron, last_tick_hour, loaded_hour, owed_hour) in reads {
+            read(&mut records, cron, "UTC", Some(last_tick_hour), loaded_hour);
+            assert_eq!(records.next_due, Some(from_seconds(owed_hour * HOUR)), "{case}");
+        }
     }
 }
