@@ -70,8 +70,16 @@ pub(super) async fn list_runs_to_rerun(
         runs.extend(page.dag_runs);
     }
     let mut to_rerun = Vec::new();
-    for run in select_runs_to_rerun(&runs, period, max_runs) {
-        if !has_tries_before_clear(api, dag, run).await? {
+    let mut remaining = max_runs;
+    for run in select_candidates(&runs, period) {
+        if remaining == 0 {
+            break;
+        }
+        if was_queued_after(run, period.until) {
+            // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
+            remaining -= 1;
+        } else if !has_tries_before_clear(api, dag, run).await? {
+            remaining -= 1;
             to_rerun.push(run.dag_run_id.clone());
         }
     }
@@ -110,29 +118,22 @@ fn run_path(dag: &str, run: &str) -> String {
     format!("/api/v2/dags/{}/dagRuns/{}", percent_encode_value(dag), percent_encode_value(run))
 }
 
-/// Returns up to `max_runs` failed, automatically started runs for which this list shows no rerun.
+/// Returns the automatic runs that were cleared after the period, and the failed ones for which this list shows no clear.
 /// `runs` must be sorted by the time at which they were due.
-fn select_runs_to_rerun(runs: &[DagRun], period: TaskFailurePeriod, max_runs: u32) -> Vec<&DagRun> {
+fn select_candidates(runs: &[DagRun], period: TaskFailurePeriod) -> Vec<&DagRun> {
     let runs = Vec::from_iter(runs.iter().filter(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str())));
     // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
     let Some(last_success_index) = runs.iter().rposition(|run| run.state == "success") else {
         return Vec::new();
     };
-    let mut to_rerun = Vec::new();
-    let mut remaining = max_runs;
+    let mut candidates = Vec::new();
     for (index, run) in runs[..last_success_index].iter().enumerate() {
-        if remaining == 0 {
-            break;
-        }
-        if was_queued_after(run, period.until) {
-            // An earlier attempt at this plan has cleared the run, so it counts towards the limit.
-            remaining -= 1;
-        } else if run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]) {
-            remaining -= 1;
-            to_rerun.push(*run);
+        let is_gap = run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]);
+        if is_gap || was_queued_after(run, period.until) {
+            candidates.push(*run);
         }
     }
-    to_rerun
+    candidates
 }
 
 /// Returns whether `run` was queued after a run that was due later. That shows a clear without a request, even if no
@@ -169,7 +170,7 @@ mod tests {
     use axum::{Json, Router, extract::RawQuery, routing::get};
     use serde_json::{Value, json};
 
-    use super::{AirflowApi, DagRun, TaskFailurePeriod, Time, list_runs_to_rerun, select_runs_to_rerun};
+    use super::{AirflowApi, TaskFailurePeriod, list_runs_to_rerun};
     use quorate_engines::{Endpoint, Login};
     use quorate_runtime::http::client::HttpClient;
     use quorate_types::{UnixMillis, Utc};
@@ -182,7 +183,11 @@ mod tests {
     /// one task, whose tries were scheduled at these times.
     async fn serve_gap(tries: &[u64]) -> AirflowApi {
         let to_run = |id, state, queued| json!({"dag_run_id": id, "run_type": "scheduled", "state": state, "queued_at": time(queued)});
-        let runs = [to_run("gap", "failed", 10), to_run("later", "success", 20)];
+        serve_runs(vec![to_run("gap", "failed", 10), to_run("later", "success", 20)], "gap", tries).await
+    }
+
+    /// Serves `runs`. Only `tried_run` has a task, whose tries were scheduled at these times.
+    async fn serve_runs(runs: Vec<Value>, tried_run: &str, tries: &[u64]) -> AirflowApi {
         let list_runs = async move |RawQuery(query): RawQuery| {
             let page: &[Value] = if query.unwrap().ends_with("offset=0") { &runs } else { &[] };
             Json(json!({"dag_runs": page}))
@@ -192,10 +197,12 @@ mod tests {
         }));
         let page =
             |tries: &[Value]| get(Json(json!({"task_instances": tries, "total_entries": tries.len()})));
+        let tasks_path = format!("/api/v2/dags/etl/dagRuns/{tried_run}/taskInstances");
         let airflow = Router::new()
             .route("/api/v2/dags/etl/dagRuns", get(list_runs))
-            .route("/api/v2/dags/etl/dagRuns/gap/taskInstances", page(&tries[tries.len() - 1..]))
-            .route("/api/v2/dags/etl/dagRuns/gap/taskInstances/load/tries", page(&tries));
+            .route("/api/v2/dags/etl/dagRuns/{run}/taskInstances", page(&[]))
+            .route(&tasks_path, page(&tries[tries.len() - 1..]))
+            .route(&format!("{tasks_path}/load/tries"), page(&tries));
         let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", socket.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(socket, airflow).into_future());
@@ -217,9 +224,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_oldest_failures_before_a_success_are_rerun_once() {
+    #[tokio::test]
+    async fn the_oldest_failures_before_a_success_are_rerun_once() {
         // Capitals are manual runs, and `c` is a run that was cleared after the plan and has failed again, and `e` one that was cleared earlier.
+        // Only its task shows that `t` was cleared.
         let rows = [
             ("ffs", "01"),
             ("sfsf", "1"),
@@ -229,26 +237,29 @@ mod tests {
             ("cffs", "1"),
             ("ccfs", ""),
             ("effs", "12"),
+            ("tffs", "12"),
+            ("tcffs", "2"),
         ];
         for (letters, expected) in rows {
-            let to_run = |(index, letter): (usize, char)| DagRun {
-                dag_run_id: index.to_string(),
-                run_type: if letter.is_uppercase() { "manual" } else { "scheduled" }.to_owned(),
-                state: if "sS".contains(letter) { "success" } else { "failed" }.to_owned(),
-                queued_at: Some(Time(UnixMillis::new(match letter {
+            let to_run = |(index, letter): (usize, char)| {
+                let queued = match letter {
                     'c' => 11,
                     'e' => 8,
                     _ => 5,
-                }))),
+                };
+                json!({
+                    "dag_run_id": index.to_string(),
+                    "run_type": if letter.is_uppercase() { "manual" } else { "scheduled" },
+                    "state": if "sS".contains(letter) { "success" } else { "failed" },
+                    "queued_at": time(queued),
+                })
             };
             let period = TaskFailurePeriod { after: UnixMillis::ZERO, until: UnixMillis::new(10) };
             let runs = Vec::from_iter(letters.chars().enumerate().map(to_run));
-            let to_rerun = select_runs_to_rerun(&runs, period, 2);
-            assert_eq!(
-                String::from_iter(to_rerun.iter().map(|run| run.dag_run_id.as_str())),
-                expected,
-                "{letters}"
-            );
+            let first_try = if letters.starts_with('t') { 1 } else { 6 };
+            let api = serve_runs(runs, "0", &[first_try]).await;
+            let to_rerun = list_runs_to_rerun(&api, "etl", period, 2).await.unwrap();
+            assert_eq!(to_rerun.concat(), expected, "{letters}");
         }
     }
 }
