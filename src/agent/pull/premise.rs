@@ -16,9 +16,10 @@ use quorate_engines::percent_encode_value;
 use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, MAX_ENVELOPE_BYTES, TargetId};
 
-/// The write waits for this request, so a replica that hangs gets little time.
+/// Without a response, the write goes unchecked, so the timeout must outlast a stall of a replica's disk. A replica
+/// that hangs delays the write only if the others' responses do not decide.
 const LIMITS: ResponseLimits =
-    ResponseLimits { timeout: Duration::from_secs(2), body_bytes: MAX_ENVELOPE_BYTES };
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: MAX_ENVELOPE_BYTES };
 
 impl AgentReplicaClient {
     /// Asks the replicas what the plan assumes (its premise), and whether its symptom is over. Each part of
