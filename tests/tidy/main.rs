@@ -62,7 +62,7 @@ fn the_two_pages_for_someone_who_only_watches_have_no_term_from_consensus() {
     for (page, text) in
         [("scan", include_str!("../../docs/scan.md")), ("watch", include_str!("../../docs/watch.md"))]
     {
-        let text = text.to_lowercase().replace("tls certificate", "").replace("ca certificate", "");
+        let text = text.to_lowercase().replace("tls certificate", "").replace("tls_certificate", "");
         let used = Vec::from_iter(TERMS.into_iter().filter(|term| text.contains(term)));
         assert_eq!(used, [""; 0], "in docs/{page}.md");
     }
