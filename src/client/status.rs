@@ -10,7 +10,11 @@ use tokio::time::Instant;
 use crate::{Agreement, NoAnswer, ReplicaClient, Round, answers::escape_strings};
 use quorate_api::status::{StatusReport, StatusSnapshot};
 use quorate_explain::problems::Problem;
-use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
+use quorate_runtime::{
+    causes::error_chain,
+    dependencies::DependencyStatus,
+    http::client::{HttpClient, with_encoded_login},
+};
 use quorate_types::TargetId;
 
 /// The minimum time to wait for the status of the remaining replicas after a majority has responded. The wait
@@ -99,7 +103,7 @@ impl ReplicaStatusResult {
             Ok(StatusReport { status, problems, .. }) => (Ok(status), problems),
             Err(error) => (Err(error), Vec::new()),
         };
-        Self { url: url.to_owned(), response, problems, is_inferred, can_page }
+        Self { url: with_encoded_login(url), response, problems, is_inferred, can_page }
     }
 
     pub fn is_ready(&self) -> bool {

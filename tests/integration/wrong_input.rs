@@ -273,6 +273,17 @@ fn errors_name_the_file_that_has_the_wrong_permissions() {
 }
 
 #[test]
+fn no_command_prints_the_password_in_a_replica_s_url() {
+    let url = format!("HTTP://ada:p@ss \"secret@127.0.0.1:{}", free_ports(1));
+    for words in [&["status"][..], &["status", "--details"], &["status", "-o", "jsonl"], &["history"]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let output = command.args(words).args(["--replica", &url]).output().expect("the binary starts");
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(printed.contains("127.0.0.1") && !printed.contains("secret"), "{words:?}: {printed}");
+    }
+}
+
+#[test]
 fn the_error_for_a_port_in_use_names_it_and_suggests_a_fix() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let (file, http) = create_single_replica_cluster(directory.path());

@@ -33,7 +33,10 @@ use quorate_client::{
     },
 };
 use quorate_explain::problems::{MergedProblem, Problem};
-use quorate_runtime::{clock::Stopwatch, http::client::HttpClient};
+use quorate_runtime::{
+    clock::Stopwatch,
+    http::client::{HttpClient, with_encoded_login},
+};
 use quorate_types::Millis;
 use quorate_watch::WatchStatus;
 
@@ -201,6 +204,7 @@ async fn show_dependencies(
 ) -> Result<(), Failure> {
     let mut services = Vec::new();
     for url in service_urls {
+        let url = with_encoded_login(&url);
         let response = fetch_service_dependencies(client, &url).await;
         output.record(&ServiceStatusRecord {
             url: &url,
