@@ -22,6 +22,8 @@ pub struct ServedRemedies {
 pub struct WatcherReport {
     pub at: UnixMillis,
     pub incidents: Vec<ReportedIncident>,
+    /// Whether one of its destinations keeps failing. That stops the replica's heartbeat.
+    pub is_delivery_failing: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

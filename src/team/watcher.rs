@@ -24,7 +24,15 @@ use quorate_engines::SecretSource;
 use quorate_pager::STATE_FILE;
 use quorate_runtime::http::client::{is_confidential, split_login};
 
-const DELIVERY_KEYS: [&str; 4] = ["webhook_url_file", "destination", "route", "send_error_text"];
+/// These move to the replica's file. Only the replica's heartbeat covers the pages of both processes.
+const DELIVERY_KEYS: [&str; 6] = [
+    "webhook_url_file",
+    "destination",
+    "route",
+    "send_error_text",
+    "heartbeat_url_file",
+    "heartbeat_url_env",
+];
 /// `quorate up` decides these.
 const CLUSTER_KEYS: [&str; 6] =
     ["state_dir", "metrics_to", "metrics_ca_file", "metrics_token_file", "source", "replica"];
@@ -126,7 +134,7 @@ fn write_file(directory: &TeamDirectory, keys: &Table) -> Result<(), TeamError> 
     directory.write(WATCH_CONFIG, format!("{comment}\n{keys}"))
 }
 
-/// Returns the destinations and routes of a watcher's file, with copies of their secrets.
+/// Returns the destinations, routes and heartbeat of a watcher's file, with copies of their secrets.
 pub(crate) fn copy_delivery(directory: &TeamDirectory, file: &Path) -> Result<Table, TeamError> {
     let mut keys = read_table(file)?;
     keys.retain(|key, _| DELIVERY_KEYS.contains(&key));

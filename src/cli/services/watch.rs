@@ -81,6 +81,12 @@ pub(crate) struct WatchArgs {
 
 pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let settings = arguments.into_settings()?;
+    if settings.cluster.report_file.is_some() && settings.delivery.has_heartbeat() {
+        drop(output.warn(
+            "the watcher's heartbeat continues while the replica's pages fail; move `heartbeat_url_file` to the \
+             replica's file, where it covers both",
+        ));
+    }
     let config = TelemetryConfig { service_instance: "watch".to_owned(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&config).map_err(Failure::usage_error)?;
     let watcher = Watcher::start(settings).await.map_err(|error| match error {

@@ -48,6 +48,8 @@ pub struct Assessment {
     pub state: Option<Value>,
     /// Whether the sender can see what it watches. The heartbeat stops while it cannot.
     pub is_working: bool,
+    /// Whether another process that this heartbeat stands for cannot deliver its pages. That also stops it.
+    pub is_other_sender_failing: bool,
 }
 
 /// Whether a test page has reached one destination.
@@ -167,6 +169,14 @@ impl Pager {
     #[must_use]
     pub fn save_error(&self) -> Option<String> {
         lock(&self.shared).unsaved.as_ref()?.message.errors.first().cloned()
+    }
+
+    /// Returns whether a destination keeps failing.
+    #[must_use]
+    pub fn is_delivery_failing(&self) -> bool {
+        let shared = lock(&self.shared);
+        let mut failures = self.breakers.iter().filter_map(|(name, _)| shared.dispatcher.failure(name));
+        failures.any(|failure| failure.is_lasting)
     }
 
     #[must_use]

@@ -121,6 +121,11 @@ impl PagerSettings {
     }
 
     #[must_use]
+    pub const fn has_heartbeat(&self) -> bool {
+        self.heartbeat.is_some()
+    }
+
+    #[must_use]
     pub fn routes(&self) -> &[Route] {
         &self.routes
     }

@@ -70,6 +70,11 @@ impl WatcherFollower {
             .then(|| Fault::new(ProblemKind::WatcherDown, subject, "no pipeline is being checked"))
     }
 
+    /// Returns whether the watcher cannot deliver its pages. That lasts while it is down, because they are still owed.
+    pub(super) fn is_delivery_failing(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.is_delivery_failing)
+    }
+
     /// Returns the watcher's incidents. Those of a watcher that is down are unknown.
     pub(super) fn incidents(&self, now: UnixMillis) -> &[ReportedIncident] {
         match &self.report {
@@ -247,7 +252,7 @@ mod tests {
                 ReportedIncident { engine: engine.to_owned(), name: "a".to_owned(), scope, is_page };
             let mut watcher =
                 WatcherFollower::new("missing".as_ref(), &PagingMemory::default(), UnixMillis::ZERO);
-            watcher.report = Some(WatcherReport { at: UnixMillis::ZERO, incidents: vec![incident] });
+            watcher.report = Some(WatcherReport { incidents: vec![incident], ..WatcherReport::default() });
             let now = UnixMillis::ZERO.plus(age);
             let joined = KEYS.map(|key| watcher.is_covered(key, Some(file.placeholder_genesis()), now));
             let joined = String::from_iter(joined.map(|is_joined| if is_joined { 'x' } else { '.' }));

@@ -254,6 +254,7 @@ fn assess(
         endings,
         state: changed_memory,
         is_working: watch.is_watching(now) && service_level(problems) != ServiceLevel::Holding,
+        is_other_sender_failing: follower.is_delivery_failing(),
     }
 }
 

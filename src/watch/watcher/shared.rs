@@ -153,7 +153,7 @@ impl SharedState {
                 });
             }
         }
-        WatcherReport { at: wall_clock(), incidents }
+        WatcherReport { at: wall_clock(), incidents, is_delivery_failing: self.pager.is_delivery_failing() }
     }
 
     pub(super) fn engines(&self) -> Vec<Arc<Snapshot>> {

@@ -120,7 +120,8 @@ impl DeliveryTask {
             let assessment_age = shared.assessed.elapsed();
             // The heartbeat stops if a page could be missed, so that an external monitor notices.
             let is_assessing = shared.assessment.is_working && assessment_age < HEARTBEAT_INTERVAL;
-            if is_assessing && failing_destinations.is_empty() {
+            let is_delivering = failing_destinations.is_empty() && !shared.assessment.is_other_sender_failing;
+            if is_assessing && is_delivering {
                 self.call_heartbeat();
             }
             let assessed_at = now.minus(Millis::from_secs(assessment_age.as_secs()));

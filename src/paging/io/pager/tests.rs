@@ -134,6 +134,19 @@ async fn the_heartbeat_is_called_only_while_the_sender_works() {
 }
 
 #[tokio::test]
+async fn the_heartbeat_stops_while_another_sender_cannot_deliver() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let first = Assessment { is_working: true, is_other_sender_failing: true, ..broken() };
+    let pager = server.start_pager(&["chat"], directory.path(), first);
+    assert_eq!(server.next().await.0, "/chat");
+    pager.send_test().await;
+    assert_eq!(server.next().await.0, "/chat");
+    pager.publish(Assessment { is_working: true, ..broken() });
+    assert_eq!(server.next().await.0, "/heartbeat");
+}
+
+#[tokio::test]
 async fn a_destination_that_keeps_failing_pages_through_the_others_and_stops_the_heartbeat() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start().await;
@@ -141,6 +154,7 @@ async fn a_destination_that_keeps_failing_pages_through_the_others_and_stops_the
     let errors = Vec::from_iter(pager.send_test().await.into_iter().map(|result| result.error));
     assert_eq!(errors, [Some("it responded with 404 Not Found: no_service".to_owned()), None]);
     assert!(server.next().await.1.contains("Test page"));
+    assert!(!pager.is_delivery_failing());
     pager.stop.send_replace(true);
     pager.stop.closed().await;
 
@@ -151,7 +165,8 @@ async fn a_destination_that_keeps_failing_pages_through_the_others_and_stops_the
     stored["delivery"]["outboxes"]["down"]["failure"]["is_lasting"] = json!(true);
     fs::write(&path, stored.to_string()).unwrap();
     let working = Assessment { is_working: true, ..Assessment::default() };
-    let _pager = server.start_pager(&["down", "chat"], directory.path(), working);
+    let pager = server.start_pager(&["down", "chat"], directory.path(), working);
+    assert!(pager.is_delivery_failing());
     assert!(server.next().await.1.contains("Delivery of pages to down keeps failing"));
     assert!(server.next().await.1.contains("The test page from quorate has ended"));
 }
