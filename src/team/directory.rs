@@ -108,6 +108,11 @@ impl TeamDirectory {
         self.0.join(CONSOLE_URL)
     }
 
+    #[must_use]
+    pub fn replica_file(&self) -> PathBuf {
+        self.0.join(REPLICA_CONFIG)
+    }
+
     /// Returns the watcher's file, if the team has a watcher.
     #[must_use]
     pub fn watch_config(&self) -> Option<PathBuf> {

@@ -61,6 +61,8 @@ struct Service {
     /// When it was started, or is to be started again.
     starts_at: Instant,
     failures: u32,
+    /// Its last exit, if a restart cannot fix that and it has not been started since.
+    permanent_failure: Option<ExitStatus>,
 }
 
 /// Whether the supervisor gives up when a service cannot recover.
@@ -92,6 +94,7 @@ impl Supervisor {
                 running: None,
                 starts_at: Instant::now(),
                 failures: 0,
+                permanent_failure: None,
             }
         };
 
@@ -117,8 +120,8 @@ impl Supervisor {
         Ok(Self { directory, has_private_postgres, postgres, replica, agent, watcher, _lock: lock })
     }
 
-    /// Starts the children, and restarts those that exit. Fails only if the replica cannot recover and there
-    /// is no watcher, or if a process cannot be managed.
+    /// Starts the children, and restarts those that exit. Fails only if the replica cannot recover and no
+    /// watcher can page for that, or if a process cannot be managed.
     pub async fn run(&mut self) -> Result<Infallible, TeamError> {
         let mut postgres = Box::pin(keep_postgres_running(&self.directory, &mut self.postgres));
         let has_private_postgres = self.has_private_postgres;
@@ -129,6 +132,12 @@ impl Supervisor {
             self.replica.keep_running(replica_role)?;
             if has_watcher {
                 self.watcher.keep_running(ServiceRole::Optional)?;
+            }
+            // Nothing can page, so running on would only hide that from systemd.
+            if let Some(status) = self.replica.permanent_failure
+                && self.watcher.permanent_failure.is_some()
+            {
+                return Err(TeamError::Exited { name: self.replica.name, status });
             }
             if let Some(agent) = &mut self.agent {
                 agent.keep_running(ServiceRole::Optional)?;
@@ -226,6 +235,7 @@ impl Service {
         if role == ServiceRole::Essential && (is_permanent || self.failures >= MAX_FAILURES) {
             return Err(TeamError::Exited { name: self.name, status });
         }
+        self.permanent_failure = is_permanent.then_some(status);
         let delay = STABLE_AFTER.min(RESTART_DELAY * self.failures);
         tracing::error!(target: LOG_TARGET, "{} has exited ({status}); starting it again in {delay:?}", self.name);
         self.starts_at = Instant::now() + delay;
@@ -247,6 +257,7 @@ impl Service {
         let mut child = command.kill_on_drop(true).spawn().map_err(at(&self.program))?;
         let input = child.stdin.take();
         self.running = Some((child, input));
+        self.permanent_failure = None;
         self.starts_at = Instant::now();
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Changes a file that the user edits.
+//! Reads and changes the files that the user edits.
 
 use anyhow::Context as _;
 use std::{
@@ -8,7 +8,21 @@ use std::{
 };
 
 use crate::Failure;
-use quorate_runtime::durable::replace_file;
+use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
+use quorate_runtime::{config_file::ConfigError, durable::replace_file};
+
+/// Reads a replica's file and the secrets of its destinations, as `quorate run` does. Every check uses this, so
+/// that none passes a file with which the replica would not start.
+pub(crate) fn read_replica_file(file: &Path) -> Result<(ReplicaConfig, OnCallSettings), ConfigError> {
+    read_replica_settings(&ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() })
+}
+
+/// Like [`read_replica_file`], for flags that may override the file.
+pub(crate) fn read_replica_settings(
+    flags: &ReplicaFlags,
+) -> Result<(ReplicaConfig, OnCallSettings), ConfigError> {
+    Ok((ReplicaConfig::resolve(flags.clone())?, OnCallSettings::read(flags.config.as_deref())?))
+}
 
 /// Replaces a file's text atomically. It keeps its owner and its permissions, and a link to it stays a link.
 pub(crate) fn rewrite_file(path: &Path, text: &str) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use std::path::Path;
 use super::brief;
 use crate::{
     ExitCode, Failure,
+    common::files::read_replica_settings,
     output::{CliOutput, OutputError},
 };
 use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
@@ -15,6 +16,7 @@ use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
 use quorate_replica::{Participation, Replica, ReplicaError, ReplicaEvent, StoreStartError, hand_over};
 use quorate_runtime::{
+    config_file::ConfigError,
     lifecycle::{listen_for_sighup, notify_ready, wait_for_reload_request, wait_for_shutdown_request},
     telemetry,
 };
@@ -46,10 +48,9 @@ pub struct RunArgs {
 /// Runs the replica.
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
-    let config = resolve_config(arguments.replica.clone())?;
     // The file's paging settings are kept unchanged, for the comparison after a reload request.
-    let on_call_in_file =
-        OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
+    let (config, on_call_in_file) = read_replica_settings(&arguments.replica)
+        .map_err(|error| config_failure(error, arguments.replica.config.is_some()))?;
     let mut on_call = on_call_in_file.clone();
     on_call.page_after = arguments.page_after.unwrap_or(on_call_in_file.page_after);
     let participation = match Participation::read(&config) {
@@ -158,23 +159,24 @@ async fn refuse_start(
 /// Resolves a replica's configuration from flags, environment variables and the configuration file.
 pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
     let has_file = flags.config.is_some();
-    ReplicaConfig::resolve(flags).map_err(|error| {
-        let failure = Failure::config_error(error);
-        if has_file {
-            failure
-        } else {
-            failure.with_hint("give --config FILE; `quorate config example --replica` prints one")
-        }
-    })
+    ReplicaConfig::resolve(flags).map_err(|error| config_failure(error, has_file))
+}
+
+fn config_failure(error: ConfigError, has_file: bool) -> Failure {
+    let failure = Failure::config_error(error);
+    if has_file {
+        failure
+    } else {
+        failure.with_hint("give --config FILE; `quorate config example --replica` prints one")
+    }
 }
 
 /// Rereads the configuration and logs the changed settings that need a restart.
 fn log_config_changes(running: &ReplicaConfig, on_call: &OnCallSettings, flags: &ReplicaFlags) {
-    let changed_keys = ReplicaConfig::resolve(flags.clone()).and_then(|now| {
-        let on_call_now = OnCallSettings::read(flags.config.as_deref())?;
+    let changed_keys = read_replica_settings(flags).map(|(now, on_call_now)| {
         let mut keys = running.changed_keys(&now);
         keys.extend(on_call.changed_keys(&on_call_now));
-        Ok(keys)
+        keys
     });
     match changed_keys {
         Ok(keys) if keys.is_empty() => {}

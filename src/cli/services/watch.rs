@@ -4,21 +4,24 @@
 
 use std::{
     net::{SocketAddr, TcpListener},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::anyhow;
 
 use crate::{
     ClientFlags, ExitCode, Failure,
-    common::engine::{EngineSourceArgs, access_failure},
+    common::{
+        engine::{EngineSourceArgs, access_failure},
+        files::read_replica_file,
+    },
     output::CliOutput,
 };
 use quorate_api::{
     listener::{ListenerConfig, ListenerFlags},
     watcher::REPORT_FILE,
 };
-use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
+use quorate_config::ReplicaConfig;
 use quorate_engines::reader::EngineType;
 use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
@@ -125,14 +128,17 @@ impl WatchArgs {
         let mut delivery = file.read_delivery().map_err(Failure::config_error)?;
         let mut default_address = DEFAULT_WATCH_ADDRESS;
         // Under `quorate up`, the watcher also pages the replica's destinations.
+        let mut beside = None;
         if let Some(path) = &self.beside {
-            delivery.extend(OnCallSettings::read(Some(path)).map_err(Failure::config_error)?.delivery);
+            let (config, on_call) = read_replica_file(path).map_err(Failure::config_error)?;
+            delivery.extend(on_call.delivery);
             let has_own_address = self.http.or(file.http).is_some();
-            if !has_own_address && !may_take_default_address(&replica_config(path)?) {
+            if !has_own_address && !may_take_default_address(&config) {
                 default_address.set_port(0);
             }
+            beside = Some(config);
         }
-        let cluster = self.link_to_cluster(&file)?;
+        let cluster = self.link_to_cluster(&file, beside.as_ref())?;
         if file.prometheus.is_some() && cluster.metrics_to.is_none() {
             return Err(Failure::config_error(anyhow!(
                 "the file has queries, but no place to post their gauges"
@@ -164,13 +170,16 @@ impl WatchArgs {
     /// Returns where the watcher posts its gauges, and which replica it queries. `quorate up` passes its
     /// replica's file as `--beside`. Both then default to that replica, and the watcher writes a report into
     /// its data directory.
-    fn link_to_cluster(&self, file: &WatchFile) -> Result<ClusterLinks, Failure> {
+    fn link_to_cluster(
+        &self,
+        file: &WatchFile,
+        beside: Option<&ReplicaConfig>,
+    ) -> Result<ClusterLinks, Failure> {
         let mut metrics_to = self.metrics_to.clone().or(file.metrics_to.clone());
         let mut replica = file.replica.clone();
         let mut report_file = None;
-        if let Some(path) = &self.beside {
-            let config = replica_config(path)?;
-            replica = replica.or_else(|| local_replica_url(&config, metrics_to.as_deref()));
+        if let Some(config) = beside {
+            replica = replica.or_else(|| local_replica_url(config, metrics_to.as_deref()));
             metrics_to = metrics_to.or(replica.clone());
             std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
             report_file = Some(config.data_dir.join(REPORT_FILE));
@@ -220,11 +229,6 @@ impl WatchArgs {
             }
         }
     }
-}
-
-fn replica_config(file: &Path) -> Result<ReplicaConfig, Failure> {
-    let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
-    ReplicaConfig::resolve(flags).map_err(Failure::config_error)
 }
 
 /// Returns whether the watcher beside this replica may listen where a watcher does by default.

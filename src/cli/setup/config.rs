@@ -13,16 +13,13 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::runtime,
+    common::{files::read_replica_file, runtime},
     operate::policy::series::{self, PolicyCheckArgs},
     output::CliOutput,
 };
 use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, ConfiguredTargets};
 use quorate_api::listener::ApiListener;
-use quorate_config::{
-    POLICY_EXAMPLE, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, ValidatedFile, check_file,
-    coverage::CoverageReport,
-};
+use quorate_config::{POLICY_EXAMPLE, REPLICA_EXAMPLE, ValidatedFile, check_file, coverage::CoverageReport};
 use quorate_runtime::{causes::error_chain, telemetry};
 use quorate_watch::{DEFAULT_WATCH_ADDRESS, WATCH_EXAMPLE, WatchFile, check_names, check_queries};
 
@@ -240,12 +237,11 @@ fn watcher_refusal(error: &(dyn std::error::Error + 'static)) -> String {
 /// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a
 /// connection.
 fn check_replica_config(path: &Path) -> ConfigCheckReport {
-    let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {
         format!("`quorate run` would refuse this file on this machine: {}", error_chain(error))
     };
-    let config = match ReplicaConfig::resolve(flags) {
-        Ok(config) => config,
+    let config = match read_replica_file(path) {
+        Ok((config, _)) => config,
         Err(error) => return ConfigCheckReport::new(path, "replica", Vec::new(), vec![refused(&error)]),
     };
     let mut warnings = config.warnings();

@@ -11,6 +11,7 @@ use std::{
 use super::DirectoryFlag;
 use crate::{
     ClientFlags, ExitCode, Failure,
+    common::files::read_replica_file,
     operate::console,
     output::{CliOutput, OutputFormat, Printed},
 };
@@ -62,7 +63,8 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let directory = TeamDirectory::find(arguments.directory.dir.as_deref())?;
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
-    let config = directory.replica_config()?;
+    // The watcher reads this file too, so nothing could page if it is invalid.
+    let (config, _) = read_replica_file(&directory.replica_file()).map_err(Failure::config_error)?;
     if arguments.metrics_to.is_none() {
         check_default_metrics_url(&directory, &config, output)?;
     }

@@ -6,9 +6,10 @@ use std::{
 };
 
 use super::report::Report;
+use crate::common::files::read_replica_file;
 use quorate_api::listener::ApiListener;
 use quorate_client::files::read_root;
-use quorate_config::{ReplicaConfig, ReplicaFlags, key_file::read_secret_key};
+use quorate_config::{ReplicaConfig, key_file::read_secret_key};
 use quorate_explain::text::format_count;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret};
 
@@ -52,8 +53,7 @@ pub(super) fn check_secret_files(directory: &Path, report: &mut Report) {
 /// Checks everything that a replica reads at startup, and returns its configuration if that can be read.
 pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<ReplicaConfig> {
     let next = "correct it; `quorate config example --replica` explains every key";
-    let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
-    let config = ReplicaConfig::resolve(flags).map_err(|error| report.fail("config", error, next)).ok()?;
+    let (config, _) = read_replica_file(file).map_err(|error| report.fail("config", error, next)).ok()?;
     for error in &quorate_replica::preflight(&config) {
         report.fail("config", error_chain(error), next);
     }
