@@ -10,7 +10,7 @@ use super::{
     Problem, ProblemKey, ProblemKind, Severity, Subject,
     summary::root_cause,
     tracker::{Tracked, Tracker},
-    words::describe,
+    words::{describe, describe_agent_failure},
 };
 use crate::text::engine_name_of;
 use quorate_documents::{
@@ -62,15 +62,43 @@ fn incident_key(problem: &Problem) -> String {
     }
 }
 
-/// Assigns each paging fault to a page, and returns the open pages.
+/// Returns the cause that `problem` shares with its engine's other targets, if it is a failure of their agent.
+fn agent_failure(problem: &Problem) -> Option<Problem> {
+    if !matches!(problem.kind, ProblemKind::NoAgent | ProblemKind::TargetUnreadable) {
+        return None;
+    }
+    let (engine, _) = problem.subject.name().split_once('/')?;
+    Some(Problem { subject: Subject::Target(format!("{engine}/*")), ..problem.clone() })
+}
+
+/// Returns each target's problem with its agent as a consequence of one problem for its whole engine, and those
+/// shared problems.
+fn group_agent_failures(problems: &[Problem]) -> Vec<Problem> {
+    let mut consequences = Vec::new();
+    let mut causes = BTreeMap::new();
+    for problem in problems.iter().filter(|problem| problem.caused_by.is_none()) {
+        if let Some(cause) = agent_failure(problem) {
+            consequences.push(Problem { caused_by: Some(cause.key()), ..problem.clone() });
+            causes.entry(cause.key()).or_insert(cause);
+        }
+    }
+    consequences.extend(causes.into_values());
+    consequences
+}
+
+/// Assigns each paging fault to a page, and returns the open pages. If the replica `has_watcher`, that pages for each
+/// broken pipeline, so a failing agent gets one page instead of a second one for each of them.
 pub(super) fn pages(
     tracker: &mut Tracker,
     problems: &[Problem],
     genesis: Option<&Genesis>,
     now: UnixMillis,
     page_after: Millis,
+    has_watcher: bool,
 ) -> Vec<Incident> {
-    let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
+    let grouped = if has_watcher { group_agent_failures(problems) } else { Vec::new() };
+    let mut listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
+    listed.extend(grouped.iter().map(|problem| (problem.key(), problem)));
     let open_pages = release_independent_faults(tracker, &listed, now, page_after);
     assign_pages(tracker, &listed, open_pages, now);
 
@@ -203,6 +231,10 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
 /// Writes the message of the page with this `key`. It describes the cause, or the page's only fault, and lists the
 /// other `faults` as related.
 fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: Option<&Genesis>) -> Message {
+    if agent_failure(cause).is_some_and(|shared| shared.subject == cause.subject) {
+        let waiting = faults.iter().filter(|entry| !entry.health.is_recovering()).take(MAX_RELATED);
+        return describe_agent_failure(cause, waiting.map(|entry| &entry.fault.problem), genesis);
+    }
     let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
     let cause_position = faults.iter().position(|entry| incident_key(&entry.fault.problem) == key);
     let mut message = if let Some(position) = cause_position {
@@ -323,5 +355,42 @@ pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Endi
             if is_template { None } else { Some(Ending::Removed) }
         }
         Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Fault, list_problems, policies::PAGE_NOW, tracker::Observation},
+        Millis, ProblemKind, Subject, Tracker, UnixMillis, pages,
+    };
+
+    #[test]
+    fn a_failing_agent_pages_once_if_a_watcher_pages_for_each_pipeline() {
+        let rows: [(_, _, &[&str], &[&str]); 5] = [
+            (ProblemKind::NoAgent, true, &["a"], &["no_agent/airflow/*"]),
+            (ProblemKind::NoAgent, true, &["a", "b"], &["no_agent/airflow/*"]),
+            (ProblemKind::TargetUnreadable, true, &["a", "b"], &["target_unreadable/airflow/*"]),
+            (ProblemKind::NoAgent, false, &["a"], &["no_agent/airflow/dag/a"]),
+            (ProblemKind::NoAgent, false, &["a", "b"], &["no_agent/airflow/dag/a", "no_agent/airflow/dag/b"]),
+        ];
+        let now = UnixMillis::ZERO;
+        for (kind, has_watcher, dags, expected) in rows {
+            let mut tracker = Tracker::default();
+            let mut faults = Vec::new();
+            for dag in dags {
+                let cause = Fault::new(kind, Subject::Target(format!("airflow/dag/{dag}")), "");
+                let policy = Subject::Policy(format!("p@airflow/dag/{dag}"));
+                let fault = Fault::new(ProblemKind::Unanswered, policy, "").caused_by([cause.problem.key()]);
+                tracker.observe(&fault.problem.key(), Observation::of(PAGE_NOW, fault.clone()), true, now);
+                faults.extend([cause, fault]);
+            }
+            // A new process has listed no problems yet, and must keep the same pages.
+            for problems in [list_problems(faults), Vec::new()] {
+                let open = pages(&mut tracker, &problems, None, now, Millis::from_secs(600), has_watcher);
+                assert_eq!(Vec::from_iter(open.iter().map(|page| page.key.as_str())), expected);
+                assert_eq!(open[0].message.title.starts_with("quorate's agent"), has_watcher);
+            }
+        }
     }
 }

@@ -102,6 +102,7 @@ pub struct ProblemWatch {
     dropped_plans: BTreeMap<String, String>,
     /// The faults from the last review of the policies that do not page.
     notes: BTreeMap<ProblemKey, Fault>,
+    has_watcher: bool,
 }
 
 impl ProblemWatch {
@@ -122,6 +123,7 @@ impl ProblemWatch {
             bursts: PossibleBursts::default(),
             dropped_plans: BTreeMap::new(),
             notes: BTreeMap::new(),
+            has_watcher: false,
         };
         // A process that keeps restarting may never get to its first assessment.
         let restarts = Vec::from_iter(watch.restart_fault(now));
@@ -143,6 +145,11 @@ impl ProblemWatch {
     pub fn set_joined_pages(&mut self, keys: BTreeSet<String>) {
         self.memory.faults.has_changed |= self.memory.joined != keys;
         self.memory.joined = keys;
+    }
+
+    /// Records whether a watcher beside this replica pages for each broken pipeline.
+    pub const fn set_has_watcher(&mut self, has_watcher: bool) {
+        self.has_watcher = has_watcher;
     }
 
     /// Returns whether the memory has changed since the last call.
@@ -313,7 +320,14 @@ impl ProblemWatch {
     ) -> Incidents {
         let clock = self.clock(now);
         let genesis = state.map(ReplicatedState::genesis);
-        let mut open = incidents::pages(&mut self.memory.faults, problems, genesis, clock, self.page_after);
+        let mut open = incidents::pages(
+            &mut self.memory.faults,
+            problems,
+            genesis,
+            clock,
+            self.page_after,
+            self.has_watcher,
+        );
         // Without the policies, a page lacks its names and routes, so the stored version is used.
         if state.is_none() {
             open.retain(|page| self.memory.pages.iter().all(|stored| stored.key != page.key));

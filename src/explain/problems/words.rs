@@ -47,6 +47,29 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
     }
 }
 
+/// Returns the message for an agent that cannot serve an engine's targets, while the policies of the `waiting`
+/// problems need a change.
+pub(super) fn describe_agent_failure<'a>(
+    cause: &Problem,
+    waiting: impl Iterator<Item = &'a Problem>,
+    genesis: Option<&Genesis>,
+) -> Message {
+    let title = if cause.kind == Kind::NoAgent {
+        "quorate's agent is not running, so changes are overdue"
+    } else {
+        "quorate's agent cannot read from the engine, so changes are overdue"
+    };
+    Message {
+        // The page also ends if no change is needed any more, which does not show that the agent has recovered.
+        thing: "quorate's overdue changes".to_owned(),
+        title: title.to_owned(),
+        seen: String::new(),
+        action: "Until this ends, quorate cannot make them. It still pages for broken pipelines.".to_owned(),
+        related: waiting.map(|problem| format!("{} needs a change", name_thing(problem, genesis))).collect(),
+        ..describe(cause, genesis)
+    }
+}
+
 /// Turns a next step into a sentence that names a command.
 fn to_sentence_with_command(next: &str) -> String {
     if next.starts_with('`') {

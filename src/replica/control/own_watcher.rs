@@ -60,6 +60,10 @@ impl WatcherFollower {
             fs::read(&self.path).ok().map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default());
     }
 
+    pub(super) const fn has_watcher(&self) -> bool {
+        self.report.is_some()
+    }
+
     fn is_down(&self, now: UnixMillis) -> bool {
         self.report.as_ref().is_some_and(|report| now.since(report.at.max(self.started)) > MAX_SILENCE)
     }
@@ -86,8 +90,7 @@ impl WatcherFollower {
     /// Removes the replica's pages and warnings that a page of the watcher already covers, so that one cause
     /// pages once. The watcher is the process beside this replica that checks pipelines.
     pub(super) fn join(&mut self, incidents: &mut Incidents, genesis: Option<&Genesis>, now: Moment) {
-        // This replica has no watcher.
-        if self.report.is_none() {
+        if !self.has_watcher() {
             return;
         }
         for incident in &incidents.open {
@@ -230,9 +233,9 @@ mod tests {
         "untracked_pause/airflow/dag/a",
         "source_silent/watch",
         "source_silent/other",
-        "target_unreadable/airflow/dag/a",
+        "target_unreadable/airflow/*",
         "target_unreadable/kubernetes/deployment/a",
-        "no_agent/airflow/dag/a",
+        "no_agent/airflow/*",
     ];
 
     #[test]

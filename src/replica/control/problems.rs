@@ -239,6 +239,7 @@ fn assess(
     links: &PageLinks,
     now: Moment,
 ) -> Assessment {
+    watch.set_has_watcher(follower.has_watcher());
     let mut incidents = watch.incidents(problems, state, now);
     follower.join(&mut incidents, state.map(ReplicatedState::genesis), now);
     watch.set_joined_pages(follower.joined_keys());
