@@ -35,6 +35,15 @@ pub struct DeliveryState {
     silences: Vec<Silence>,
 }
 
+impl DeliveryState {
+    /// Replaces the silences with those of `other`, and returns whether that has changed them.
+    pub fn take_silences_from(&mut self, other: Self) -> bool {
+        let has_changed = self.silences != other.silences;
+        self.silences = other.silences;
+        has_changed
+    }
+}
+
 #[derive(Debug)]
 pub struct Dispatcher {
     routing: Routing,

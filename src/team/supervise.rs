@@ -23,6 +23,7 @@ use crate::{
 };
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_disk::FileLock;
+use quorate_pager::{STATE_FILE, StateFile};
 use quorate_runtime::{causes::error_chain, lifecycle::EXIT_WITH_PARENT_ENV};
 
 const LOG_TARGET: &str = "quorate::team::supervise";
@@ -57,12 +58,21 @@ struct Service {
     name: &'static str,
     program: PathBuf,
     arguments: Vec<OsString>,
+    /// It is `None` for a service that sends no pages.
+    sender: Option<SenderDirectories>,
     running: Option<(Child, Option<ChildStdin>)>,
     /// When it was started, or is to be started again.
     starts_at: Instant,
     failures: u32,
     /// Its last exit, if a restart cannot fix that and it has not been started since.
     permanent_failure: Option<ExitStatus>,
+}
+
+/// Where one of the two services that page keeps its silences, and where the other does.
+#[derive(Debug)]
+struct SenderDirectories {
+    own: PathBuf,
+    other: PathBuf,
 }
 
 /// Whether the supervisor gives up when a service cannot recover.
@@ -91,6 +101,7 @@ impl Supervisor {
                 name,
                 program: program.clone(),
                 arguments,
+                sender: None,
                 running: None,
                 starts_at: Instant::now(),
                 failures: 0,
@@ -104,13 +115,17 @@ impl Supervisor {
         watcher.arguments.extend(["--state-dir".into(), directory.watch_state().into()]);
         watcher.arguments.extend(["--beside".into(), directory.join(REPLICA_CONFIG).into()]);
         watcher.arguments.extend(watch_flags);
+        let config = directory.replica_config()?;
+        replica.sender =
+            Some(SenderDirectories { own: config.data_dir.clone(), other: directory.watch_state() });
+        watcher.sender = Some(SenderDirectories { own: directory.watch_state(), other: config.data_dir });
         // Start the watcher first, because it pages, and Postgres can fail or take long to start.
         if directory.watch_config().is_some() {
             watcher.start()?;
         }
 
         let mut postgres = None;
-        let has_private_postgres = directory.replica_config()?.database.is_none();
+        let has_private_postgres = config.database.is_none();
         if has_private_postgres {
             let (server, url) = start_postgres_or_defer(&directory).await?;
             postgres = server;
@@ -244,6 +259,13 @@ impl Service {
 
     /// Starts the service as a child that exits when its standard input closes.
     fn start(&mut self) -> Result<(), TeamError> {
+        // A silence applies to the whole team, but a sender without any state has never received it.
+        if let Some(SenderDirectories { own, other }) = &self.sender
+            && !own.join(STATE_FILE).exists()
+            && let Err(error) = StateFile::copy_silences(other, own)
+        {
+            tracing::warn!(target: LOG_TARGET, %error, "{} starts without the current silences", self.name);
+        }
         let mut command = Command::new(&self.program);
         // These variables would configure several programs at once, or let a child notify systemd.
         let is_for_supervisor = |name: &str| {

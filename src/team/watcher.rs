@@ -21,7 +21,7 @@ use crate::{
 };
 use quorate_disk::{FileLock, LOCK_FILE};
 use quorate_engines::SecretSource;
-use quorate_pager::STATE_FILE;
+use quorate_pager::{STATE_FILE, StateFile};
 use quorate_runtime::http::client::{is_confidential, split_login};
 
 /// These move to the replica's file. Only the replica's heartbeat covers the pages of both processes.
@@ -85,6 +85,9 @@ pub fn add_watcher(directory: &TeamDirectory) -> Result<(), TeamError> {
         return Ok(());
     }
     let (starter, engine) = find_agents_engine(directory)?;
+    // An earlier attempt may have left a state, whose silences are out of date.
+    let state = directory.watch_state();
+    StateFile::copy_silences(&directory.replica_config()?.data_dir, &state).map_err(at(&state))?;
     write_engine(directory, starter, engine)
 }
 

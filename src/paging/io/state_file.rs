@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{
     fs, io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -71,6 +72,18 @@ impl StateFile {
         let Ok(contents) = read_contents(&path) else { return Ok(()) };
         let restored = Contents { is_restored: true, exit: None, ..contents };
         replace_private_file(&path, &serde_json::to_vec(&restored)?)
+    }
+
+    /// Gives the sender in the directory `to`, which must not be running, the silences of the one in `from`.
+    pub fn copy_silences(from: &Path, to: &Path) -> io::Result<()> {
+        // A sender also starts with an empty state if its file is missing or damaged.
+        let source = read_contents(&from.join(STATE_FILE)).unwrap_or_default();
+        let mut contents = Contents { version: VERSION, ..Self::read(to).contents };
+        if !contents.delivery.take_silences_from(source.delivery) {
+            return Ok(());
+        }
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+        replace_private_file(&to.join(STATE_FILE), &serde_json::to_vec(&contents)?)
     }
 
     #[must_use]

@@ -83,6 +83,20 @@ async fn a_page_is_stored_before_it_is_sent_and_its_silence_survives_a_restart()
 }
 
 #[tokio::test]
+async fn a_new_sender_gets_the_silences_of_another_and_nothing_else() {
+    let directory = tempfile::tempdir().unwrap();
+    let new = directory.path().join("new");
+    let server = Server::start().await;
+    StateFile::copy_silences(directory.path(), &new).unwrap();
+    assert!(!new.exists());
+    let first = server.start_pager(&["chat"], directory.path(), broken());
+    first.silence("*", Millis::from_secs(3_600), "upgrade").await.unwrap();
+    StateFile::copy_silences(directory.path(), &new).unwrap();
+    assert_eq!(StateFile::read(&new).sender_state::<String>(), None);
+    assert_eq!(server.start_pager(&["chat"], &new, broken()).silences(), first.silences());
+}
+
+#[tokio::test]
 async fn a_page_is_sent_although_its_state_can_be_neither_read_nor_written() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join(STATE_FILE)).unwrap();
