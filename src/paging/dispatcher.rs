@@ -88,10 +88,7 @@ impl Dispatcher {
         let mut pages = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
         let mut warnings = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
         for incident in incidents {
-            // A test page must arrive whatever is silenced.
-            if incident.audience != Audience::Test
-                && incident.subjects.iter().all(|subject| self.is_silenced(subject))
-            {
+            if self.is_silenced(incident) {
                 silenced.insert(incident.key.as_str());
                 continue;
             }
@@ -166,8 +163,17 @@ impl Dispatcher {
         }
     }
 
-    fn is_silenced(&self, subject: &Labels) -> bool {
-        self.state.silences.iter().any(|silence| subject.has_name(&silence.name))
+    fn is_silenced(&self, incident: &Incident) -> bool {
+        let patterns = || self.state.silences.iter().map(|silence| &silence.name);
+        let is_covered = |subject: &Labels| patterns().any(|pattern| subject.has_name(pattern));
+        let are_all_covered = incident.subjects.iter().all(is_covered);
+        match &incident.audience {
+            Audience::Routed | Audience::FirstStart(_) => are_all_covered,
+            // A destination needs its exact name, because a pattern for a team's pipelines often matches its pager.
+            Audience::AllExcept(failing) => are_all_covered || patterns().any(|pattern| pattern == failing),
+            // A test page must arrive whatever is silenced.
+            Audience::Test => false,
+        }
     }
 }
 

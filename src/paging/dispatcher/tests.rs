@@ -226,6 +226,17 @@ fn a_silence_ends_a_page_and_what_is_still_wrong_pages_afterwards() {
 }
 
 #[test]
+fn a_failing_destination_is_silenced_by_its_exact_name_and_not_by_a_pattern() {
+    for (name, is_silenced) in [("ch*", false), ("chat", true), ("quorate", true), ("*", true)] {
+        let mut world = World::new(Vec::new());
+        world.open("quorate").audience = Audience::AllExcept("chat".to_owned());
+        world.silence(name, 100);
+        world.run(5);
+        assert_eq!(world.open_at(PAGER).is_empty(), is_silenced, "{name}");
+    }
+}
+
+#[test]
 fn each_destination_gets_one_page_with_its_own_part_of_a_first_start() {
     let to_chat = Route { name: Some("sales*".to_owned()), to: vec!["chat".to_owned()], ..Route::default() };
     let mut world = World::new(vec![to_chat]);

@@ -27,7 +27,7 @@ pub fn failing_destination(name: &str, failure: &Failure) -> Incident {
             .to_owned(),
         ..Message::default()
     };
-    page(&format!("destination/{name}"), name, Audience::AllExcept(name.to_owned()), message)
+    page(&format!("destination/{name}"), Audience::AllExcept(name.to_owned()), message)
 }
 
 /// Returns the page for a sender whose last check finished at `since`, and which is still running.
@@ -43,7 +43,7 @@ pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
         next: "Check that machine's disk and the process's log. Then restart the process.".to_owned(),
         ..Message::default()
     };
-    page("hung", "quorate", Audience::Routed, message)
+    page("hung", Audience::Routed, message)
 }
 
 /// Returns the page for a sender that is exiting with `error`.
@@ -60,7 +60,7 @@ pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Inciden
         errors: vec![error],
         ..Message::default()
     };
-    page("exited", "quorate", Audience::Routed, message)
+    page("exited", Audience::Routed, message)
 }
 
 /// Returns the warning that the state file cannot be written. It is no page, because delivery still works.
@@ -77,7 +77,7 @@ pub fn unsaved_state(sender: &Sender, error: String, since: UnixMillis) -> Incid
         errors: vec![error],
         ..Message::default()
     };
-    Incident { urgency: Urgency::Warning, ..page("unsaved", "quorate", Audience::Routed, message) }
+    Incident { urgency: Urgency::Warning, ..page("unsaved", Audience::Routed, message) }
 }
 
 #[must_use]
@@ -90,15 +90,15 @@ pub fn test(now: UnixMillis) -> Incident {
         action: "This page ends by itself in two minutes. There is nothing to do.".to_owned(),
         ..Message::default()
     };
-    page(&format!("test/{}", now.as_millis()), "test", Audience::Test, message)
+    page(&format!("test/{}", now.as_millis()), Audience::Test, message)
 }
 
-fn page(key: &str, name: &str, audience: Audience, message: Message) -> Incident {
+fn page(key: &str, audience: Audience, message: Message) -> Incident {
     Incident {
         key: format!("{KEY_PREFIX}{key}"),
         urgency: Urgency::Page,
         audience,
-        subjects: vec![Labels { names: vec![name.to_owned(), "quorate".to_owned()], ..Labels::default() }],
+        subjects: vec![Labels::named("quorate")],
         message,
         is_confirmed: true,
     }
