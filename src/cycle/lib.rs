@@ -73,8 +73,8 @@ pub use quorate_analyze::{Contradiction, LearnedScaling, ScalingLimit};
 pub use reporting::ReportSchedule;
 pub use signing_records::SigningRecord;
 pub use vetoes::{
-    RecentVetoes, Veto, VetoedChange, has_automatic_pause, is_remedy, is_threshold_on_gauge, list_resumes,
-    veto_of_rollback,
+    AutomaticPause, RecentVetoes, Veto, VetoedChange, automatic_pause, is_remedy, is_threshold_on_gauge,
+    list_resumes, veto_of_rollback,
 };
 pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 

@@ -17,7 +17,7 @@ use std::{
 use crate::Cycle;
 pub(crate) use conditions::VetoCheck;
 pub use conditions::{is_remedy, is_threshold_on_gauge, veto_of_rollback};
-pub use pauses::{has_automatic_pause, list_resumes};
+pub use pauses::{AutomaticPause, automatic_pause, list_resumes};
 use quorate_documents::plan::DesiredState;
 use quorate_knowledge::proposal::Proposal;
 use quorate_types::{CycleNumber, TargetId, UnixMillis, Utc};

@@ -1,7 +1,7 @@
 //! What the policies that act on a watcher's gauges have done about each pipeline, and which pipelines quorate has paused.
 //!
-//! The watcher pages for pipelines, so it must know which pauses are quorate's. Invariant: a pause is listed from the
-//! moment that its plan is logged, which is before any agent can make it.
+//! The watcher pages for pipelines, so it must know which pauses are quorate's. Invariant: a pause is listed as
+//! possible from the moment that its plan is logged, which is before any agent can make it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecisionRecorder, LocalFacts};
 pub use quorate_cycle::is_remedy;
-use quorate_cycle::{Cycle, has_automatic_pause, list_resumes};
+use quorate_cycle::{AutomaticPause, Cycle, automatic_pause, list_resumes};
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
@@ -26,10 +26,12 @@ pub struct Remedy {
     pub engine: Option<String>,
     /// The pipeline's name in its engine.
     pub pipeline: String,
-    /// The policy's name, or that of its template. It is empty if `other_target` is set.
+    /// The policy's name, or that of its template. It is empty in an entry about a pause.
     pub policy: String,
-    /// Whether the policy holds the pipeline paused, or has a logged plan to pause it.
-    pub has_paused: bool,
+    /// The time by which quorate had paused the pipeline, if a receipt confirms that, and no agent has reported a resume.
+    pub paused_at: Option<UnixMillis>,
+    /// The time until which quorate may have paused the pipeline, if no agent has confirmed that or ruled it out.
+    pub may_pause_until: Option<UnixMillis>,
     /// The paused target, if the pause is by a proposer, or by a policy that does not read the pipeline's gauges.
     #[serde(default)]
     pub other_target: Option<String>,
@@ -71,8 +73,7 @@ pub fn pipeline_of(policy: &Policy) -> Option<(Option<String>, String)> {
 }
 
 impl DecisionRecorder {
-    /// Lists the remedies that have done something or have their symptom, and the pauses of all other policies and
-    /// of proposers.
+    /// Lists the remedies that have done something or have their symptom, and the pauses of all policies and proposers.
     #[must_use]
     pub fn remedies(&self, cycle: &Cycle) -> Vec<Remedy> {
         let state = cycle.state();
@@ -80,10 +81,10 @@ impl DecisionRecorder {
         let policies = state.genesis().policies.iter().enumerate();
         let remedies =
             policies.filter_map(|(index, policy)| self.describe_remedy(cycle, index, policy, &resumes));
-        remedies.chain(list_other_pauses(state)).collect()
+        remedies.chain(list_pauses(state)).collect()
     }
 
-    /// Returns what a policy that acts for a pipeline's watcher has done: whether it has paused or rerun the
+    /// Returns what a policy that acts for a pipeline's watcher has done: whether it has rerun the
     /// pipeline, and its progress on a current symptom. Returns `None` for any other policy, or if there is
     /// nothing to report. `resumes` is indexed by target.
     fn describe_remedy(
@@ -104,20 +105,19 @@ impl DecisionRecorder {
             policy: split_instance_name(&policy.name)
                 .map_or(&*policy.name, |(template, _)| template)
                 .to_owned(),
-            has_paused: has_paused(state, policy, target),
-            other_target: None,
             resumed_at: resumes.get(&target).copied(),
             reruns_after: reruns_after(state, target),
             progress: has_symptom.then(|| self.explain(cycle, index, LocalFacts::default()).summary),
+            ..Remedy::default()
         };
-        let has_history = remedy.has_paused || remedy.resumed_at.is_some() || remedy.reruns_after.is_some();
+        let has_history = remedy.resumed_at.is_some() || remedy.reruns_after.is_some();
         (has_symptom || has_history).then_some(remedy)
     }
 }
 
-/// Lists the automatic pauses that no remedy has made. Without them, the watcher would take each for a person's
-/// pause, and end the pipeline's page.
-fn list_other_pauses(state: &ReplicatedState) -> Vec<Remedy> {
+/// Lists the pauses that policies and proposers have made, or may have made. The watcher takes any other pause for a
+/// person's, and ends the pipeline's page.
+fn list_pauses(state: &ReplicatedState) -> Vec<Remedy> {
     let genesis = state.genesis();
     let mut remedies: BTreeMap<usize, Vec<&Policy>> = BTreeMap::new();
     for policy in genesis.policies.iter().filter(|policy| pipeline_of(policy).is_some()) {
@@ -126,38 +126,30 @@ fn list_other_pauses(state: &ReplicatedState) -> Vec<Remedy> {
         }
     }
     let describe = |(index, target): (usize, &Target)| {
+        let AutomaticPause { latest_start, is_confirmed } = automatic_pause(state, index)?;
         let own_remedies = remedies.get(&index).map_or(&[][..], Vec::as_slice);
-        if own_remedies.iter().any(|policy| has_paused(state, policy, index)) {
-            return None;
-        }
-        // A remedy on the same target names the engine too.
-        let (engine, pipeline) = match own_remedies.first() {
+        let author = own_remedies.iter().find(|policy| state.paused_by(index) == Some(&policy.name));
+        // Any remedy on the same target names the engine too.
+        let (engine, pipeline) = match author.or(own_remedies.first()) {
             Some(policy) => pipeline_of(policy)?,
             None => (None, pipeline_name(target.id.as_str(), target.labels.get("dag_id"))?.to_owned()),
         };
-        let other_target = Some(target.id.to_string());
-        Some(Remedy { engine, pipeline, has_paused: true, other_target, ..Remedy::default() })
+        Some(Remedy {
+            engine,
+            pipeline,
+            paused_at: is_confirmed.then_some(latest_start),
+            may_pause_until: (!is_confirmed).then_some(latest_start),
+            other_target: (is_confirmed && author.is_none()).then(|| target.id.to_string()),
+            ..Remedy::default()
+        })
     };
-    genesis
-        .present_targets()
-        .filter(|(index, _)| has_automatic_pause(state, *index))
-        .filter_map(describe)
-        .collect()
+    genesis.present_targets().filter_map(describe).collect()
 }
 
 /// Returns the name of the DAG that a target switches: its label `dag_id`, or else the part of its ID after
 /// `airflow/dag/`. Any other target may share a pipeline's name by chance, so it has none.
 fn pipeline_name<'a>(target_id: &'a str, dag_id: Option<&'a String>) -> Option<&'a str> {
     dag_id.map(String::as_str).or_else(|| target_id.strip_prefix("airflow/dag/"))
-}
-
-fn has_paused(state: &ReplicatedState, policy: &Policy, target: usize) -> bool {
-    let is_pending = state.plan_without_receipt(target).is_some_and(|plan| {
-        plan.document().desired == (DesiredState::Paused {})
-            && state.policy_of_plan(plan.document()).is_some_and(|author| author.name == policy.name)
-            && state.apply_obstacle(target).is_none()
-    });
-    is_pending || state.paused_by(target) == Some(&policy.name)
 }
 
 fn reruns_after(state: &ReplicatedState, target: usize) -> Option<UnixMillis> {

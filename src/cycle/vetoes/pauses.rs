@@ -10,19 +10,45 @@ use super::{
 };
 use quorate_documents::{genesis::Template, plan::DesiredState};
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
-/// Returns whether a policy or a proposer has paused the target at `index`, or has a plan to do so that an agent
-/// may apply.
+/// How long a receipt may arrive after its agent's report of the new state. The two are sent separately.
+const MAX_RECEIPT_DELAY: Millis = Millis::from_secs(60);
+
+/// A pause by a policy or a proposer. It may have ended, because an agent can miss a resume.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AutomaticPause {
+    /// The latest time at which it can have started.
+    pub latest_start: UnixMillis,
+    /// Whether a receipt confirms it. Otherwise it may never have been made.
+    pub is_confirmed: bool,
+}
+
+/// Returns the automatic pause that the target at `index` has, or may have. With `None`, no pause is known to be
+/// automatic, and no receipt is expected to change that.
 #[doc(hidden)]
 #[must_use]
-pub fn has_automatic_pause(state: &ReplicatedState, index: usize) -> bool {
-    let is_pending = state.plan_without_receipt(index).is_some_and(|plan| {
-        plan.document().desired == (DesiredState::Paused {})
-            && is_capped_plan(state, plan.document())
-            && state.apply_obstacle(index).is_none()
-    });
-    is_pending || has_capped_pause(state, index)
+pub fn automatic_pause(state: &ReplicatedState, index: usize) -> Option<AutomaticPause> {
+    let view = state.target_view(index)?;
+    let now = state.now()?;
+    let reported_at = if view.state.is_some() { view.observed_at() } else { now };
+    let newest_plan = state.newest_plan(&state.genesis().targets[index].id).map(|plan| plan.document());
+    let pause_plan = newest_plan.filter(|plan| plan.desired == DesiredState::Paused {});
+    if has_capped_pause(state, index) {
+        // An outage of the engine moves the time of the report forward, but no agent applies an expired plan.
+        let latest_start = pause_plan.map_or(reported_at, |plan| plan.expires_at.min(reported_at));
+        return Some(AutomaticPause { latest_start, is_confirmed: true });
+    }
+    let plan = pause_plan.filter(|plan| is_capped_plan(state, plan))?;
+    // A withdrawal does not rule a plan out, because its agent may have died after the write. Only the agent's
+    // report of the pause does.
+    let may_get_receipt =
+        state.plan_without_receipt(index).is_some() && now.since(reported_at) < MAX_RECEIPT_DELAY;
+    if view.state == Some(DesiredState::Paused {}) && !may_get_receipt {
+        return None;
+    }
+    Some(AutomaticPause { latest_start: plan.expires_at, is_confirmed: false })
 }
 
 /// Returns the time of the latest recent resume that concerns each target, by index. That is a person's resume of

@@ -1,40 +1,99 @@
-//! Takes what a replica says about the plans for a fleet's pipelines.
+//! Takes what a replica says about the plans for a fleet's pipelines, and decides who has made each pause.
 //!
-//! Invariant: a pause that was once known to be quorate's stays so until it ends, whatever the replica says later.
+//! Invariants: a pause that was once known to be quorate's stays so until it ends, whatever the replica says later.
+//! A pause of unknown origin neither starts nor ends a page.
 
-use super::Fleet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Entry, Fleet};
 use crate::config::EngineName;
 use quorate_explain::{remedies::Remedy, text::escape_line};
-use quorate_pipelines::Pipeline;
-use quorate_types::UnixMillis;
+use quorate_pipelines::{Pipeline, Status};
+use quorate_types::{Millis, UnixMillis};
+
+/// How much earlier than the watcher the replica may date the same pause. Their clocks differ, a write can be slow,
+/// and a deploy can hide the pipeline from the watcher.
+const MAX_DATING_ERROR: Millis = Millis::from_secs(5 * 60);
+
+/// Who has made a pipeline's current pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PauseOrigin {
+    Quorate,
+    /// A person, a calendar or the engine.
+    Other,
+    Unknown,
+}
 
 impl Fleet {
     /// Records in each entry what the replica's policies have done about it, including which pauses are
-    /// quorate's. Fetch `remedies` after listing the pipelines, so that they cover every listed pause.
-    pub(crate) async fn apply_remedies(&mut self, engine: &EngineName, remedies: &[Remedy]) {
+    /// quorate's. Fetch `remedies` after listing the pipelines, so that they cover every listed pause. They are
+    /// `None` if the replica has not answered.
+    ///
+    /// Returns the IDs of the pipelines whose verdict would be a page if their pause turned out to be quorate's.
+    pub(crate) async fn apply_remedies(
+        &mut self,
+        engine: &EngineName,
+        remedies: Option<&[Remedy]>,
+    ) -> BTreeSet<String> {
         let engine = engine.to_string();
-        let mut by_pipeline = std::collections::BTreeMap::<&str, Vec<&Remedy>>::new();
-        for remedy in remedies.iter().filter(|remedy| remedy.applies_to(&engine)) {
+        let mut by_pipeline = BTreeMap::<&str, Vec<&Remedy>>::new();
+        for remedy in remedies.into_iter().flatten().filter(|remedy| remedy.applies_to(&engine)) {
             by_pipeline.entry(&remedy.pipeline).or_default().push(remedy);
         }
         let mut changed = Vec::new();
+        let mut undecided = BTreeSet::new();
         for (id, entry) in &mut self.entries {
             let its_remedies = by_pipeline.get(&*entry.definition.labels.name).map_or(&[][..], Vec::as_slice);
-            entry.reruns_after = its_remedies
-                .iter()
-                .filter_map(|remedy| remedy.reruns_after)
-                .max()
-                .unwrap_or(UnixMillis::ZERO);
-            entry.remedy = its_remedies.iter().find_map(|remedy| describe(remedy));
-            entry.paused_target = its_remedies.iter().find_map(|remedy| remedy.other_target.clone());
-            let is_paused_by_policy = its_remedies.iter().any(|remedy| remedy.has_paused);
-            if is_paused_by_policy && attribute_pause_to_quorate(&mut entry.records) {
-                changed.push(id.clone());
+            let answer = remedies.is_some().then_some(its_remedies);
+            if let Some(answer) = answer {
+                record_progress(entry, answer);
+            }
+            match pause_origin(&entry.records, answer) {
+                Some(PauseOrigin::Quorate) => {
+                    if attribute_pause_to_quorate(&mut entry.records) {
+                        changed.push(id.clone());
+                    }
+                }
+                // No other status depends on the origin of the pause.
+                Some(PauseOrigin::Unknown) if matches!(entry.status(), Status::Warning | Status::Well) => {
+                    undecided.insert(id.clone());
+                }
+                Some(PauseOrigin::Unknown | PauseOrigin::Other) | None => {}
             }
         }
         // A pause by quorate pages, and a verdict may get worse only after a full read.
-        self.read_histories(changed, None, &|_| ()).await;
+        self.read_each(&changed, None, &|_| ()).await;
+        undecided
     }
+}
+
+/// Copies what the replica has answered about a pipeline into its entry.
+fn record_progress(entry: &mut Entry, remedies: &[&Remedy]) {
+    entry.remedy = remedies.iter().find_map(|remedy| describe(remedy));
+    entry.reruns_after =
+        remedies.iter().filter_map(|remedy| remedy.reruns_after).max().unwrap_or(UnixMillis::ZERO);
+    entry.paused_target = remedies.iter().find_map(|remedy| remedy.other_target.clone());
+}
+
+/// Returns who has made the pipeline's current pause, by the replica's answer. Returns `None` if it is not paused.
+fn pause_origin(records: &Pipeline, answer: Option<&[&Remedy]>) -> Option<PauseOrigin> {
+    let pause = records.pauses.iter().find(|pause| pause.during.end.is_none())?;
+    if pause.is_by_quorate {
+        return Some(PauseOrigin::Quorate);
+    }
+    let Some(remedies) = answer else { return Some(PauseOrigin::Unknown) };
+    // An agent can be down, or miss a resume. A time before the pipeline was last seen running is therefore
+    // about an earlier pause, or about a plan that was never applied.
+    let last_resume = records.pauses.iter().filter_map(|pause| pause.during.end).max().unwrap_or_default();
+    let seen_running = last_resume.max(pause.during.start.minus(MAX_DATING_ERROR));
+    let is_current = |time: Option<UnixMillis>| time.is_some_and(|time| time > seen_running);
+    Some(if remedies.iter().any(|remedy| is_current(remedy.paused_at)) {
+        PauseOrigin::Quorate
+    } else if remedies.iter().any(|remedy| is_current(remedy.may_pause_until)) {
+        PauseOrigin::Unknown
+    } else {
+        PauseOrigin::Other
+    })
 }
 
 /// Marks the pipeline's current pause as quorate's. Returns false if it is not paused, or the pause was marked before.
@@ -50,4 +109,44 @@ fn attribute_pause_to_quorate(records: &mut Pipeline) -> bool {
 fn describe(Remedy { policy, progress, .. }: &Remedy) -> Option<String> {
     let progress = progress.as_ref()?;
     Some(escape_line(&format!("The policy {policy} has found this too: {progress}.")).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PauseOrigin, Remedy, pause_origin};
+    use quorate_pipelines::{Interval, Pause, Pipeline};
+    use quorate_types::UnixMillis;
+
+    const fn at(second: u64) -> UnixMillis {
+        UnixMillis::new(1_800_000_000_000 + second * 1_000)
+    }
+
+    #[test]
+    fn only_an_answer_about_the_time_since_the_pipeline_last_ran_decides_who_has_paused() {
+        let pause = |start, end, is_by_quorate| Pause { during: Interval { start, end }, is_by_quorate };
+        let earlier = pause(at(0), Some(at(60)), true);
+        let current = pause(at(90), None, false);
+        let much_later = pause(at(600), None, false);
+        let confirmed = |second| Some(Remedy { paused_at: Some(at(second)), ..Remedy::default() });
+        let possible = |second| Some(Remedy { may_pause_until: Some(at(second)), ..Remedy::default() });
+        let rows = [
+            (vec![current], None, Some(PauseOrigin::Unknown)),
+            (vec![current], Some(Remedy::default()), Some(PauseOrigin::Other)),
+            (vec![current], possible(150), Some(PauseOrigin::Unknown)),
+            (vec![current], confirmed(80), Some(PauseOrigin::Quorate)),
+            (vec![earlier, current], confirmed(100), Some(PauseOrigin::Quorate)),
+            (vec![earlier, current], confirmed(10), Some(PauseOrigin::Other)),
+            (vec![earlier, current], possible(50), Some(PauseOrigin::Other)),
+            (vec![much_later], confirmed(10), Some(PauseOrigin::Other)),
+            (vec![much_later], possible(50), Some(PauseOrigin::Other)),
+            (vec![pause(at(90), None, true)], Some(Remedy::default()), Some(PauseOrigin::Quorate)),
+            (vec![earlier], confirmed(100), None),
+        ];
+        for (pauses, remedy, expected) in rows {
+            let records = Pipeline { pauses, ..Pipeline::default() };
+            let remedies = Vec::from_iter(&remedy);
+            let answer = remedy.is_some().then_some(remedies.as_slice());
+            assert_eq!(pause_origin(&records, answer), expected, "{:?}, {remedy:?}", records.pauses);
+        }
+    }
 }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: every read ends, and its result is either the engine's pipelines or the reason why there are none.
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::BTreeSet, num::NonZeroU16, sync::Arc, time::Duration};
 
 use super::{
@@ -12,7 +15,7 @@ use super::{
 use crate::{
     Depth, Fleet, Report,
     config::EngineName,
-    incidents::{Endings, EngineState, FaultKind, Incidents},
+    incidents::{Endings, EngineState, FaultKind, Finding, Incidents},
     report::EngineMessages,
 };
 use quorate_engines::{
@@ -43,6 +46,8 @@ pub(super) struct EngineReader {
     reader: Option<Arc<dyn Reader>>,
     current: Snapshot,
     has_awaited_retry: bool,
+    /// The keys of the open pages whose pipelines are paused, if the latest read could not tell by whom.
+    held_pages: BTreeSet<String>,
 }
 
 impl EngineReader {
@@ -55,7 +60,14 @@ impl EngineReader {
         let namespace = connector.namespace().map(str::to_owned);
         let memory = EngineMemory { url: connector.url().to_owned(), namespace, ..memory };
         let current = Snapshot { name, memory, fleet: None, pools: Vec::new(), latest: LatestRead::None };
-        Self { connector, overrides, reader: None, current, has_awaited_retry: false }
+        Self {
+            connector,
+            overrides,
+            reader: None,
+            current,
+            has_awaited_retry: false,
+            held_pages: BTreeSet::new(),
+        }
     }
 
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
@@ -122,11 +134,12 @@ impl EngineReader {
         };
         let mut fault = None;
         if let Some(replica) = replica {
-            match replica.fetch_remedies().await {
-                Ok(remedies) => {
-                    memory.resumes.record(name, fleet, &remedies, wall_clock());
-                    fleet.apply_remedies(name, &remedies).await;
-                }
+            let answer = replica.fetch_remedies().await;
+            let undecided = fleet.apply_remedies(name, answer.as_deref().ok()).await;
+            let keys = undecided.iter().map(|id| name.pipeline_key(id));
+            self.held_pages = keys.filter(|key| memory.incidents.is_paging(key)).collect();
+            match answer {
+                Ok(remedies) => memory.resumes.record(name, fleet, &remedies, wall_clock()),
                 // Ignore a failure in the first read: the replica starts with the watcher, and takes longer.
                 Err(_) if matches!(latest, LatestRead::None) => return Endings::new(),
                 Err(error) => {
@@ -198,7 +211,12 @@ impl EngineReader {
         // An empty list more likely means a lost permission or a failed deploy than that every pipeline was removed.
         if !fleet.entries.is_empty() {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
-            endings.extend(incidents.observe_subjects(messages.observations(fleet), is_unknown, now));
+            let mut observations = messages.observations(fleet);
+            // These verdicts assume a person's pause, and would end a page that may have to ring again.
+            for held in observations.iter_mut().filter(|seen| self.held_pages.contains(&seen.key)) {
+                held.finding = Finding::Unread;
+            }
+            endings.extend(incidents.observe_subjects(observations, is_unknown, now));
         }
         endings
     }

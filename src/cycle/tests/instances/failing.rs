@@ -4,10 +4,11 @@ use super::{
     DagFleetFixture, NO_PLANS, genesis,
     observed::{PAUSED, RUNNING, dag_target_id, expected_pause_plan},
 };
-use crate::{has_automatic_pause, list_resumes};
+use crate::{AutomaticPause, automatic_pause, list_resumes};
 use quorate_documents::{
     plan::DesiredState,
     receipt::{ReceiptOutcome, Refusal},
+    state_report::TargetReadResult,
 };
 use quorate_knowledge::{
     fold::{ApplyObstacle, Withdrawal},
@@ -66,15 +67,52 @@ fn a_resume_concerns_the_other_targets_only_if_the_cap_was_full() {
     }
 }
 
+/// Returns whether the automatic pause of `a` is confirmed, or `None` if any pause of it is a person's.
+fn is_pause_confirmed(fleet: &DagFleetFixture) -> Option<bool> {
+    automatic_pause(fleet.state(), 0).map(|pause| pause.is_confirmed)
+}
+
 #[test]
-fn a_pause_is_automatic_from_its_plan_until_a_person_changes_the_target() {
+fn an_automatic_pause_is_confirmed_from_its_receipt_until_a_person_changes_the_target() {
     let mut fleet = with_unanswered_pause();
-    assert_eq!([0, 1].map(|index| has_automatic_pause(fleet.state(), index)), [true, false]);
+    assert_eq!(is_pause_confirmed(&fleet), Some(false));
+    assert_eq!(automatic_pause(fleet.state(), 1), None);
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
-    assert!(has_automatic_pause(fleet.state(), 0));
-    for found in [RUNNING, PAUSED] {
-        fleet.report_dag_state("a", found);
-        assert!(!has_automatic_pause(fleet.state(), 0));
+    assert_eq!(is_pause_confirmed(&fleet), Some(true));
+    fleet.report_dag_state("a", RUNNING);
+    fleet.report_dag_state("a", PAUSED);
+    assert_eq!(is_pause_confirmed(&fleet), None);
+}
+
+#[test]
+fn a_later_outage_of_the_engine_does_not_date_a_pause_after_its_plan() {
+    let mut fleet = with_unanswered_pause();
+    let plan = fleet.newest_plan("a");
+    fleet.commit_receipt(&plan, ReceiptOutcome::Applied {});
+    while fleet.now() <= plan.expires_at {
+        fleet.run_idle_windows(10);
+    }
+    fleet.report_dag_state("a", TargetReadResult::Unreadable);
+    fleet.report_dag_state("a", PAUSED);
+    let expected = AutomaticPause { latest_start: plan.expires_at, is_confirmed: true };
+    assert_eq!(automatic_pause(fleet.state(), 0), Some(expected));
+}
+
+#[test]
+fn a_withdrawn_pause_stays_possible_until_its_agent_returns() {
+    for has_written in [true, false] {
+        let mut fleet = with_unanswered_pause();
+        let plan = fleet.newest_plan("a");
+        fleet.run_window_with_runs("success", &[("a", 1)]);
+        fleet.run_idle_windows(100);
+        assert_eq!(is_pause_confirmed(&fleet), Some(false));
+        fleet.report_dag_state("a", PAUSED);
+        assert_eq!(is_pause_confirmed(&fleet), Some(false), "the receipt may follow the report");
+        if has_written {
+            fleet.commit_receipt(&plan, ReceiptOutcome::Applied {});
+        }
+        fleet.run_idle_windows(20);
+        assert_eq!(is_pause_confirmed(&fleet), has_written.then_some(true));
     }
 }
 
@@ -159,7 +197,7 @@ fn a_timed_pause_ends_even_if_a_second_agent_reports_it_first() {
         OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) },
     );
     assert_eq!(fleet.fail_dags_until_plan(&[], 3), expected_pause_plan("a"));
-    assert!(!has_automatic_pause(fleet.state(), 0), "an operator has proposed it");
+    assert_eq!(is_pause_confirmed(&fleet), None, "an operator has proposed it");
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Noop {});
     assert_eq!(fleet.fail_dags_until_plan(&[], 5), NO_PLANS, "a person may have paused it");
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
