@@ -261,7 +261,7 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
         None => (zone, schedule),
     };
     let Some(interval) = expression.trim().strip_prefix("@every ") else {
-        return Timetable::cron(expression, zone, RepeatedHour::RunsTwice);
+        return Timetable::cron(&simplify_day_wildcards(expression), zone, RepeatedHour::RunsTwice);
     };
     let duration: jiff::SignedDuration = interval.trim().parse().ok()?;
     let seconds = duration.as_secs().max(1).cast_unsigned();
@@ -269,4 +269,22 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
     // Move the anchor back by whole intervals to 1970, so that earlier runs fit the timetable too.
     let anchor = UnixMillis::new(anchor.as_millis() % interval_millis);
     Some(Timetable::Interval { anchor, every: Millis::from_secs(seconds) })
+}
+
+/// Rewrites a day field that has a wildcard among its items, such as `*/1` or `*,9`, as `*`. Kubernetes and Argo then
+/// use only the other day field, whereas the library would match either field, and so every day.
+fn simplify_day_wildcards(expression: &str) -> String {
+    let is_wildcard = |item: &str| {
+        let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+        matches!(range, "*" | "?") && step.parse() == Ok(1_u32)
+    };
+    let mut fields = Vec::from_iter(expression.split_whitespace());
+    if let [_, _, days, _, weekdays] = &mut fields[..] {
+        for field in [days, weekdays] {
+            if field.split(',').any(is_wildcard) {
+                *field = "*";
+            }
+        }
+    }
+    fields.join(" ")
 }

@@ -94,6 +94,28 @@ fn a_cron_job_pages_although_its_failed_jobs_are_deleted() {
 }
 
 #[test]
+fn a_wildcard_in_one_day_field_leaves_only_the_other() {
+    // `START` is Friday, 4 October.
+    let rows = [
+        ("0 0 */1 * 3", 5),
+        ("0 0 ?/1 * 3", 5),
+        ("0 0 5,* * 3", 5),
+        ("0 0 20 * */1", 16),
+        ("TZ=UTC 0 0 20 * 6,*/01", 16),
+        ("0 0 */2 * 3", 1),
+        ("0 0 1-31 * 3", 1),
+    ];
+    for (schedule, days) in rows {
+        let mut cron = hourly(0, &json!({}));
+        cron["spec"]["schedule"] = json!(schedule);
+        for kind in ["cronjobs", "cronworkflows"] {
+            let next_due = records(&json!({kind: [cron]}), 1).next_due;
+            assert_eq!(next_due, Some(at(days * 24 * 60)), "{schedule} in {kind}");
+        }
+    }
+}
+
+#[test]
 fn a_deploy_excuses_missed_runs_only_at_first_sight() {
     let status = json!({"lastScheduleTime": time(60), "lastSuccessfulTime": time(61)});
     let list = |changed, minute| {
