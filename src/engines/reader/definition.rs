@@ -45,6 +45,8 @@ pub struct Definition {
     /// When it may have been resumed or given a new schedule. That excuses earlier gaps, but only at first sight, because a
     /// watcher sees later pauses and schedules itself.
     pub(crate) changed: Option<UnixMillis>,
+    /// When a watcher last saw the schedule change. No missed run is inferred from before then.
+    pub(crate) rescheduled_at: Option<UnixMillis>,
     pub(crate) max_active_runs: Option<usize>,
     /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
     /// Argo set it, to 1, only once the engine has done so.
@@ -151,6 +153,32 @@ impl Definition {
         }
     }
 
+    /// Records whether the schedule has changed since the `earlier` listing of this pipeline.
+    pub fn record_schedule_change(&mut self, earlier: &Self, now: UnixMillis) {
+        let has_changed = self.schedule != earlier.schedule;
+        self.rescheduled_at = if has_changed { Some(now) } else { earlier.rescheduled_at };
+    }
+
+    /// Adds a missed run for each of the `lost` due times, unless it has a record or an automatic run may have
+    /// succeeded since. `lost` has the due times of the runs that a watcher saw fail or be missed.
+    ///
+    /// Call it after [`Self::describe`], which cannot infer these runs once the schedule has changed, or manual
+    /// successes have displaced the automatic ones.
+    pub fn restore_lost_runs(&self, runs: &mut Runs, lost: &BTreeSet<UnixMillis>) {
+        let DueTimes::SinceLastSuccess { after, .. } = self.due_times else { return };
+        // Use the end, because the due time of a deleted success is an estimate from today's schedule.
+        let mut settled_until = runs.automatic().filter_map(Run::succeeded_at).max().unwrap_or_default();
+        // A deleted run up to `after` may have succeeded. If a manual success has set that time, it must not
+        // settle anything, or each one would be a new repair.
+        let is_set_by_manual_run = runs.iter().any(|run| !run.is_automatic() && run.due == after);
+        if !is_set_by_manual_run {
+            settled_until = settled_until.max(after);
+        }
+        for due in lost.iter().filter(|due| **due > settled_until) {
+            add_missed_run(runs, *due);
+        }
+    }
+
     /// Returns when the next run is due, which is in the past if it is overdue. For an engine that deletes
     /// failed runs, it instead adds a missed run to `records` for each past due time without a record.
     fn account_for_due_times(
@@ -189,7 +217,8 @@ impl Definition {
             DueTimes::SinceLastSuccess { timetables, after } => {
                 // A paused pipeline misses nothing after its last run.
                 let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
-                let from = (*after).max(self.skipped_until(&records.runs).unwrap_or_default());
+                let excused_until = self.skipped_until(&records.runs).max(self.rescheduled_at);
+                let from = (*after).max(excused_until.unwrap_or_default());
                 add_missed_runs(records, timetables, from, until);
                 first_due_after(timetables, now)
             }
@@ -299,17 +328,16 @@ fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: Unix
     starts.extend(list_repairs(records).filter(|time| *time > start));
     for from in starts {
         for due in due_times_after(timetables, from).take_while(|due| *due <= until).take(MISSED_RUNS) {
-            if records.runs.automatic().all(|run| run.due != due) {
-                let id = format!("{MISSED_PREFIX}{}", Utc(due).to_rfc_3339());
-                records.runs.insert(Run {
-                    id,
-                    trigger: Trigger::Schedule,
-                    due,
-                    queued: due,
-                    state: RunState::Missed,
-                });
-            }
+            add_missed_run(&mut records.runs, due);
         }
+    }
+}
+
+/// Adds a missed run, unless a scheduled run has this due time.
+fn add_missed_run(runs: &mut Runs, due: UnixMillis) {
+    if !runs.iter().any(|run| run.trigger == Trigger::Schedule && run.due == due) {
+        let id = format!("{MISSED_PREFIX}{}", Utc(due).to_rfc_3339());
+        runs.insert(Run { id, trigger: Trigger::Schedule, due, queued: due, state: RunState::Missed });
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! It sends no request. Invariant: without a verdict, the pipeline is unknown.
 
+use std::collections::BTreeSet;
+
 use super::{causes::Symptom, read_error::ReadError};
 use quorate_engines::{
     facts::Cause,
@@ -35,6 +37,9 @@ pub struct Entry {
     pub(super) remembered_successes: Vec<Run>,
     /// The oldest failed run that was owed earlier, and the engine's retention at that time.
     pub(super) remembered_failure: Option<(Run, Retention)>,
+    /// The due times since the last automatic success whose runs were seen to fail or be missed, if the engine
+    /// keeps no record of such runs.
+    pub(super) lost_due_times: BTreeSet<UnixMillis>,
     /// The last time at which the pipeline was seen paused, if it has been resumed since.
     last_seen_paused: Option<UnixMillis>,
     /// The due time of a run that the engine had created in advance when the history was read.
@@ -88,6 +93,7 @@ impl Entry {
             cause_read: None,
             remembered_successes: Vec::new(),
             remembered_failure: None,
+            lost_due_times: BTreeSet::new(),
             last_seen_paused: None,
             planned: None,
             is_stale: false,
@@ -109,16 +115,13 @@ impl Entry {
     /// and `now`.
     pub(super) fn with_listing(
         mut self,
-        definition: Definition,
+        mut definition: Definition,
         overrides: &[Override],
         previous: UnixMillis,
         now: UnixMillis,
     ) -> Self {
         self.record_pause_change(self.definition.is_paused, definition.is_paused, previous, now);
-        // Missed runs are computed from the schedule, and a new schedule does not apply to the past.
-        if definition.infers_missed_runs() && definition.schedule != self.definition.schedule {
-            self.record_new_schedule(now);
-        }
+        definition.record_schedule_change(&self.definition, now);
         // A pause that ended before the oldest run no longer affects the verdict.
         let oldest_run = self.records.runs.iter().next().map(|run| run.due);
         if let Some(oldest_run) = oldest_run {
@@ -126,11 +129,6 @@ impl Entry {
         }
         (self.settings, self.invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
         Self { definition, ..self }
-    }
-
-    /// Excuses the times at which the new schedule would have been due before now.
-    pub(super) const fn record_new_schedule(&mut self, now: UnixMillis) {
-        self.records.created = Some(now);
     }
 
     /// Opens or closes a pause. The exact time is unknown, so a pause is taken to last as long as possible:
@@ -366,6 +364,7 @@ impl Entry {
             date_resume(&mut records, seen_paused);
         }
         self.definition.describe(&mut records, self.planned, now);
+        self.definition.restore_lost_runs(&mut records.runs, &self.lost_due_times);
         if self.definition.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
             // The pause began before the first listing, at an unknown time after the last automatic run.
             let newest = records.runs.automatic().next_back();

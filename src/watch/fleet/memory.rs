@@ -1,9 +1,9 @@
 //! What a fleet has seen, and the engine forgets or does not tell: pauses, outages, missed runs, the last successes
 //! and the first failures.
 //!
-//! Invariant: it has no verdicts, and at most four runs of each pipeline.
+//! Invariant: it has no verdicts, and a bounded number of runs and due times of each pipeline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use quorate_engines::{
     facts::LoadError,
     reader::{Definition, Retention},
 };
-use quorate_pipelines::{Interval, Pause, Run, Status};
+use quorate_pipelines::{Interval, Pause, Run, RunState, Status, Trigger, Verdict};
 use quorate_types::{Millis, UnixMillis};
 
 /// The longest time between two reads in which the engine is assumed to have stayed as it was. A watcher that is down
@@ -21,6 +21,10 @@ use quorate_types::{Millis, UnixMillis};
 pub(crate) const MAX_READ_GAP: Millis = Millis::from_secs(2 * 60);
 /// The number of successes from which the rule learns an allowance.
 const REMEMBERED_SUCCESSES: usize = 3;
+/// The lost due times to remember after the last success, and again after its repair. They are enough to learn the period.
+const REMEMBERED_LOSSES: usize = 20;
+/// How long a due time must have had no run to be remembered as missed. A healthy engine can be a little late.
+const MIN_MISSED_AGE: Millis = Millis::from_secs(60);
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
@@ -51,6 +55,8 @@ struct PipelineMemory {
     successes: Vec<Run>,
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<(Run, Retention)>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    lost_due_times: BTreeSet<UnixMillis>,
     /// The latest listing, if the engine can hide the pipeline, or a change of its schedule would go unnoticed.
     #[serde(skip_serializing_if = "Option::is_none")]
     definition: Option<Definition>,
@@ -108,11 +114,9 @@ impl FleetMemory {
         entry.reruns_after = known.reruns_after.unwrap_or_default();
         entry.remembered_successes.clone_from(&known.successes);
         entry.remembered_failure.clone_from(&known.failure);
-        let has_new_schedule =
-            known.definition.as_ref().is_some_and(|known| known.schedule != entry.definition.schedule);
-        // Missed runs are computed from the schedule, and a new schedule does not apply to the past.
-        if has_new_schedule && entry.definition.infers_missed_runs() {
-            entry.record_new_schedule(now);
+        entry.lost_due_times.clone_from(&known.lost_due_times);
+        if let Some(earlier) = &known.definition {
+            entry.definition.record_schedule_change(earlier, now);
         }
         let was_paused = known.pauses.iter().any(|pause| pause.during.end.is_none());
         entry.record_pause_change(was_paused, entry.definition.is_paused, previous, now);
@@ -129,7 +133,9 @@ impl Fleet {
         for (id, entry) in &mut self.entries {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
+                let lost_due_times = list_lost_due_times(entry, verdict);
                 remember_runs(entry, verdict.repaired_at());
+                entry.lost_due_times = lost_due_times;
                 // A verdict is unknown only if there is no time to count from. The pipeline exists now, so
                 // use that.
                 if lacks_creation_time {
@@ -153,6 +159,7 @@ impl PipelineMemory {
             created: entry.records.created,
             successes: entry.remembered_successes.clone(),
             failure: entry.remembered_failure.clone(),
+            lost_due_times: entry.lost_due_times.clone(),
             definition: is_needed_later.then(|| entry.definition.clone()),
             absent_since: None,
             reruns_after: (entry.reruns_after > UnixMillis::ZERO).then_some(entry.reruns_after),
@@ -187,4 +194,26 @@ fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     let is_real_failure = |run: &&Run| run.failed_at().is_some() && Definition::can_show(&run.id);
     let oldest_failure = since_last_success.filter(is_real_failure).last();
     entry.remembered_failure = oldest_failure.map(|run| (run.clone(), entry.definition.retention));
+}
+
+/// Returns the due times since the last automatic success whose runs have failed or been missed. The result has
+/// only the oldest ones, which decide what counts as the repair, and the oldest ones that are still owed.
+fn list_lost_due_times(entry: &Entry, verdict: &Verdict) -> BTreeSet<UnixMillis> {
+    // Other engines keep their runs. The runs of an ignored pipeline are not read, so all of them seem missed.
+    if !entry.definition.infers_missed_runs() || entry.settings.ignore {
+        return BTreeSet::new();
+    }
+    let records = &entry.records;
+    let last_success = records.runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+    let since_success =
+        records.runs.iter().filter(|run| run.trigger == Trigger::Schedule && run.due > last_success);
+    let is_lost = |run: &&Run| {
+        let may_still_start = run.state == RunState::Missed && entry.read_at.since(run.due) < MIN_MISSED_AGE;
+        !may_still_start && records.pause_at(run.due).is_none()
+    };
+    // The engine may skip the times after an open run on purpose.
+    let lost = since_success.take_while(|run| run.state != RunState::Open).filter(is_lost).map(|run| run.due);
+    let is_owed = |due: &UnixMillis| verdict.debt.as_ref().is_some_and(|debt| *due >= debt.oldest_due);
+    let owed = lost.clone().filter(is_owed);
+    lost.take(REMEMBERED_LOSSES).chain(owed.take(REMEMBERED_LOSSES)).collect()
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, fmt::Write as _, fs, sync::Arc, time::Dura
 
 use serde_json::{Value, json};
 
-use super::{Entry, Fleet, FleetMemory, ReadError};
+use super::{Fleet, FleetMemory, ReadError};
 use crate::{
     EngineName, gauges::list_gauges, incidents::Incidents, report::EngineMessages, resumes::Resumes,
 };
@@ -56,34 +56,42 @@ fn dag(id: &str, settings: &Value, runs: &str, last: u64) -> Value {
 
 /// Returns the fleet that a new process has after reading these responses, with the memory that it has stored.
 fn read(memory: &FleetMemory, responses: &[Value], minute: u64) -> Fleet {
-    let mut memory: FleetMemory = serde_json::from_value(json!(memory)).unwrap();
     let now = at(minute);
-    let mut entries = BTreeMap::new();
-    let translate = |json: String| {
-        [translate_responses(json.as_bytes(), now), translate_lists(json.as_bytes(), now)].concat()
-    };
-    for (dag, records) in responses.iter().map(Value::to_string).flat_map(translate) {
-        let history = History { runs: records.runs, ..History::default() };
-        let entry = memory.recall(Entry::new(dag, &[], now), memory.listed_at, now);
-        entries.insert(entry.definition.id.clone(), entry.with_history(history, None, &memory.outages, now));
-    }
-    memory.listed_at = now;
     let api = AirflowApi::new(Endpoint::new(HttpClient::new(), URL), Login::Anonymous, Duration::ZERO);
-    let mut fleet = Fleet {
+    let fleet = Fleet {
         reader: Arc::new(AirflowReader::new(api)),
         blockers: Ok(Vec::new()),
         unscheduled: Ok(Vec::new()),
         overrides: Vec::new(),
-        entries,
+        entries: BTreeMap::new(),
         components: Ok(Vec::new()),
         load_errors: Ok(Vec::new()),
         vanished: Vec::new(),
         changes_error: None,
-        memory,
+        memory: serde_json::from_value(json!(memory)).unwrap(),
         listed_at: now,
         changes_read_until: now,
         knows_open_runs: true,
     };
+    poll(fleet, responses, minute)
+}
+
+/// Returns the fleet after the same process has read these responses.
+fn poll(mut fleet: Fleet, responses: &[Value], minute: u64) -> Fleet {
+    let now = at(minute);
+    let translate = |json: String| {
+        [translate_responses(json.as_bytes(), now), translate_lists(json.as_bytes(), now)].concat()
+    };
+    let listed = Vec::from_iter(responses.iter().map(Value::to_string).flat_map(translate));
+    let definitions = listed.iter().map(|(definition, _)| definition.clone()).collect();
+    fleet.replace_entries(definitions, fleet.memory.listed_at, now);
+    for (definition, records) in listed {
+        let history = History { runs: records.runs, ..History::default() };
+        let entry = fleet.entries.get_mut(&definition.id).unwrap();
+        *entry = entry.clone().with_history(history, None, &fleet.memory.outages, now);
+    }
+    fleet.memory.listed_at = now;
+    fleet.listed_at = now;
     fleet.remember(|_| false);
     fleet
 }
@@ -159,6 +167,127 @@ fn a_repair_still_counts_after_a_ttl_has_deleted_it() {
     let expired = read(&repaired.memory, 1, &failures, NOW + 200);
     let statuses = [broken, repaired, expired].map(|fleet| fleet.entries["data/etl"].status());
     assert_eq!(statuses, [Status::Page, Status::Well, Status::Well]);
+}
+
+/// Returns the lists of a CronJob and of a CronWorkflow with these runs. Each run has its due minute and a letter:
+/// succeeded, failed, running, or a manual success. It ends after a minute.
+fn cron_lists(schedule: &str, last_scheduled: u64, runs: &[(u64, char)]) -> [Value; 2] {
+    let mut jobs = Vec::new();
+    let mut workflows = Vec::new();
+    for &(due, letter) in runs {
+        let name = |unit_ms: u64| match letter {
+            'm' => format!("etl-manual{due}"),
+            _ => format!("etl-{}", at(due).as_millis() / unit_ms),
+        };
+        let metadata = |name: String| {
+            json!({
+                "namespace": "data", "name": name, "uid": "2", "creationTimestamp": time(due),
+                "ownerReferences": [{"kind": "CronJob", "uid": "1"}],
+                "labels": {"workflows.argoproj.io/cron-workflow": "etl"},
+                "annotations": {"workflows.argoproj.io/scheduled-time": time(due)},
+            })
+        };
+        let (condition, phase) = match letter {
+            'f' => ("Failed", "Failed"),
+            'r' => ("", "Running"),
+            _ => ("Complete", "Succeeded"),
+        };
+        let ended = (letter != 'r').then(|| time(due + 1));
+        let conditions = json!([{"type": condition, "status": "True", "lastTransitionTime": ended}]);
+        jobs.push(json!({"metadata": metadata(name(60_000)), "status": {"conditions": conditions}}));
+        workflows.push(
+            json!({"metadata": metadata(name(1_000)), "status": {"phase": phase, "finishedAt": ended}}),
+        );
+    }
+    let last_success = runs.iter().filter(|(_, letter)| "sm".contains(*letter)).map(|(due, _)| due + 1).max();
+    let cron = json!({
+        "metadata": {"namespace": "data", "name": "etl", "uid": "1", "creationTimestamp": time(NOW - 1)},
+        "spec": {"schedule": schedule},
+        "status": {
+            "lastScheduleTime": time(last_scheduled), "lastSuccessfulTime": last_success.map(time),
+            "lastScheduledTime": time(last_scheduled), "succeeded": 1, "failed": 1,
+        },
+    });
+    [json!({"cronjobs": [cron], "jobs": jobs}), json!({"cronworkflows": [cron], "workflows": workflows})]
+}
+
+/// Checks the status after each read, for both engines of [`cron_lists`], with and without restarts.
+fn check_cron_reads(reads: &[(u64, [Value; 2], Status)]) {
+    for (index, engine) in ["Kubernetes", "Argo"].into_iter().enumerate() {
+        let mut running = read(&FleetMemory::default(), &[], NOW);
+        let mut restarted = running.clone();
+        for (minute, lists, expected) in reads {
+            running = poll(running, &lists[index..=index], *minute);
+            restarted = read(&restarted.memory, &lists[index..=index], *minute);
+            let statuses = [&running, &restarted].map(|fleet| fleet.entries["data/etl"].status());
+            assert_eq!(statuses, [*expected; 2], "{engine} at minute {}", minute - NOW);
+        }
+    }
+}
+
+const HOURLY: &str = "0 * * * *";
+
+#[test]
+fn a_new_schedule_neither_excuses_missed_runs_nor_adds_any() {
+    let first = [(NOW, 's')];
+    for schedule in ["TZ=Etc/UTC 0 * * * *", "30 * * * *", "@yearly"] {
+        check_cron_reads(&[
+            (NOW + 185, cron_lists(HOURLY, NOW, &first), Status::Page),
+            (NOW + 186, cron_lists(schedule, NOW, &first), Status::Page),
+            (NOW + 187, cron_lists(schedule, NOW, &first), Status::Page),
+            (NOW + 192, cron_lists(schedule, NOW, &[(NOW, 's'), (NOW + 190, 'm')]), Status::Well),
+        ]);
+    }
+    check_cron_reads(&[
+        (NOW + 185, cron_lists(HOURLY, NOW, &first), Status::Page),
+        (NOW + 212, cron_lists("30 * * * *", NOW + 210, &[(NOW, 's'), (NOW + 210, 's')]), Status::Well),
+    ]);
+    check_cron_reads(&[
+        (NOW + 5, cron_lists("@yearly", NOW, &first), Status::Well),
+        (NOW + 3 * DAY + 5, cron_lists(HOURLY, NOW, &first), Status::Well),
+        (NOW + 3 * DAY + 6, cron_lists(HOURLY, NOW, &first), Status::Well),
+    ]);
+}
+
+#[test]
+fn manual_successes_that_displace_the_history_repair_only_once() {
+    let kept = |hour: u64, success: (u64, char)| {
+        cron_lists(HOURLY, NOW + 60 * hour, &[success, (NOW + 60 * hour, 'f')])
+    };
+    let manual = |hour: u64| (NOW + 60 * hour + 10, 'm');
+    check_cron_reads(&[
+        (NOW + 65, kept(1, (NOW, 's')), Status::Warning),
+        (NOW + 75, kept(1, manual(1)), Status::Well),
+        (NOW + 125, kept(2, manual(1)), Status::Warning),
+        (NOW + 135, kept(2, manual(2)), Status::Warning),
+        (NOW + 195, kept(3, manual(3)), Status::Warning),
+        (NOW + 255, kept(4, manual(4)), Status::Page),
+        (NOW + 315, kept(5, manual(5)), Status::Page),
+        (NOW + 365, cron_lists(HOURLY, NOW + 360, &[(NOW + 300, 'f'), (NOW + 360, 's')]), Status::Well),
+    ]);
+}
+
+#[test]
+fn successes_that_manual_ones_displace_between_two_reads_are_not_owed() {
+    let mut reads = vec![(NOW + 5, cron_lists(HOURLY, NOW, &[(NOW, 's')]), Status::Well)];
+    let mut success = (NOW, 's');
+    for due in (1..6).map(|hour| NOW + 60 * hour) {
+        // The first read comes just before the engine creates the run.
+        reads.push((due, cron_lists(HOURLY, due - 60, &[success]), Status::Well));
+        success = (due + 2, 'm');
+        reads.push((due + 5, cron_lists(HOURLY, due, &[success]), Status::Well));
+    }
+    check_cron_reads(&reads);
+}
+
+#[test]
+fn missed_runs_are_forgotten_if_a_deleted_workflow_may_have_succeeded_since() {
+    let [_, stopped] = cron_lists(HOURLY, NOW, &[(NOW, 's')]);
+    let paging = read(&FleetMemory::default(), &[stopped], NOW + 185);
+    let [_, running] = cron_lists(HOURLY, NOW + 300, &[(NOW + 300, 'r')]);
+    let recovered = read(&paging.memory, &[running], NOW + 301);
+    let statuses = [paging, recovered].map(|fleet| fleet.entries["data/etl"].status());
+    assert_eq!(statuses, [Status::Page, Status::Well]);
 }
 
 #[test]
