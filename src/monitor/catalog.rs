@@ -74,6 +74,8 @@ struct CatalogSource {
     large_first_values: Vec<(SeriesKey, Quantity, UnixMillis)>,
     /// The series that their senders have recently ended, by metric name, each with the end of that window.
     ended: BTreeMap<String, Vec<(SeriesKey, UnixMillis)>>,
+    /// The series that lack a target in the newest window, because its scrapes fail.
+    failing: Vec<SeriesKey>,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -231,6 +233,23 @@ impl Catalog {
                 self.version += 1;
             }
         }
+    }
+
+    /// Replaces the series that lack a target whose scrapes fail.
+    pub(crate) fn record_failing_series(&mut self, series: impl Iterator<Item = SeriesKey>) {
+        let mut by_source = BTreeMap::<SourceId, Vec<SeriesKey>>::new();
+        for key in series {
+            by_source.entry(key.source.clone()).or_default().push(key);
+        }
+        for (id, source) in &mut self.sources {
+            set_versioned(&mut self.version, &mut source.failing, by_source.remove(id).unwrap_or_default());
+        }
+    }
+
+    /// Iterates over the series that lack a target whose scrapes fail, under rules 4.
+    #[doc(hidden)]
+    pub fn failing_series(&self) -> impl Iterator<Item = &SeriesKey> {
+        self.sources.values().flat_map(|source| &source.failing)
     }
 
     /// Iterates over the series of the selector's metric that their senders have recently ended, under rules 4.

@@ -220,6 +220,11 @@ impl SourcePartition {
         std::mem::take(&mut self.senders.ended)
     }
 
+    /// Removes and returns the series that lack a target, because its scrapes fail.
+    pub(crate) fn take_failing_series(&mut self) -> Vec<SeriesKey> {
+        std::mem::take(&mut self.senders.failing)
+    }
+
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }

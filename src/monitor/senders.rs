@@ -5,7 +5,7 @@
 
 use std::{
     cell::LazyCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher as _},
 };
 
@@ -145,6 +145,16 @@ enum MissedScrape {
     Removed,
 }
 
+/// A target whose newest scrape failed.
+#[derive(Clone, Copy, Debug)]
+struct FailingTarget {
+    failed_at: UnixMillis,
+    /// The hash of the target's labels.
+    labels: SenderId,
+    /// The time of its newest successful scrape, unless that is unknown or there was none.
+    succeeded_at: Option<UnixMillis>,
+}
+
 /// The time of each failing target's newest scrape. It covers all sources, because a target's series can name another job.
 pub(crate) type FailedScrapes = BTreeMap<SenderId, UnixMillis>;
 
@@ -157,8 +167,11 @@ pub(crate) struct Exports {
     closed: BTreeMap<SenderId, EarlierExport>,
     /// The newest of each sender's failed scrapes and removals in each open window.
     open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, (UnixMillis, MissedScrape, SenderId)>>,
-    /// The senders whose newest scrape failed, each with its time and the hash of its target's labels.
-    failing: BTreeMap<SenderId, (UnixMillis, SenderId)>,
+    failing: BTreeMap<SenderId, FailingTarget>,
+    /// The targets that were removed in the newest closed window.
+    removed: BTreeSet<SenderId>,
+    /// The newest successful scrape of any target that was failing at some time in that window.
+    newest_outage_start: Option<UnixMillis>,
     /// The senders whose series come from another one's failing scrapes, as with `honor_labels`, each with that one.
     scraped_through: BTreeMap<SenderId, SenderId>,
     /// The export that was recorded last, which the next point usually belongs to.
@@ -173,6 +186,8 @@ impl Exports {
             closed: BTreeMap::new(),
             open_failures: BTreeMap::new(),
             failing: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            newest_outage_start: None,
             scraped_through: BTreeMap::new(),
             last: (SenderId::UNKNOWN, UnixNanos::ZERO),
             limit,
@@ -242,19 +257,37 @@ impl Exports {
     /// from before `since` are forgotten. Pass the result to [`Self::finish`] once the window is closed.
     pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
+        self.removed.clear();
         for (sender, (at, missed, labels)) in self.open_failures.remove(&window).unwrap_or_default() {
             if missed == MissedScrape::Removed {
                 self.failing.remove(&sender);
+                self.removed.insert(sender);
             } else if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
-                self.failing.insert(sender, (at, labels));
+                let earlier = self.closed.get(&sender).map(|earlier| &earlier.export);
+                let success = exports.get(&sender).or(earlier).filter(|export| export.labels == Some(labels));
+                let known = self.failing.get(&sender).and_then(|target| target.succeeded_at);
+                let succeeded_at = success.map(|export| export.at).or(known);
+                self.failing.insert(sender, FailingTarget { failed_at: at, labels, succeeded_at });
             }
         }
+        self.newest_outage_start = self.failing.values().filter_map(|target| target.succeeded_at).max();
         // Targets with different labels can share an `instance`, and one's success says nothing about the other.
-        self.failing.retain(|sender, (at, labels)| {
+        self.failing.retain(|sender, FailingTarget { failed_at: at, labels, .. }| {
             let has_recovered = |export: &Export| export.at > *at && export.labels == Some(*labels);
             *at >= since && !exports.get(sender).is_some_and(has_recovered)
         });
         exports
+    }
+
+    /// Returns whether Prometheus removed this target in the newest closed window.
+    pub(crate) fn is_removed(&self, sender: SenderId) -> bool {
+        self.removed.contains(&sender)
+    }
+
+    /// Returns whether a target that was scraped after `time` was failing in the newest closed window. A target that is
+    /// always down never counts.
+    pub(crate) fn has_outage_since(&self, time: UnixMillis) -> bool {
+        self.newest_outage_start.is_some_and(|start| start > time)
     }
 
     /// Iterates over the senders whose scrapes may be failing in `window`, with the times of the failures, oldest first.
@@ -263,7 +296,7 @@ impl Exports {
         let new = open
             .filter(|(_, (_, missed, _))| *missed == MissedScrape::Failed)
             .map(|(sender, (at, ..))| (*sender, *at));
-        self.failing.iter().map(|(sender, (at, _))| (*sender, *at)).chain(new)
+        self.failing.iter().map(|(sender, target)| (*sender, target.failed_at)).chain(new)
     }
 
     /// Links each sender that has no `up` series of its own to the failed scrape that wrote its end markers.
@@ -287,7 +320,7 @@ impl Exports {
 
     /// Returns the time of a sender's newest scrape, if it failed.
     pub(crate) fn failed_scrape(&self, sender: SenderId, failed: &FailedScrapes) -> Option<UnixMillis> {
-        let own = self.failing.get(&sender).map(|(at, _)| at);
+        let own = self.failing.get(&sender).map(|target| &target.failed_at);
         own.or_else(|| failed.get(self.scraped_through.get(&sender)?)).copied()
     }
 

@@ -2,6 +2,7 @@
 
 mod awaited;
 mod losses;
+mod outages;
 mod partitions;
 mod restarts;
 mod selections;

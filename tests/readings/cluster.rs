@@ -90,6 +90,16 @@ impl Faults {
         Self { lie: self.lie, started, ..Self::default() }
     }
 
+    /// Returns an outage of the relay, and no other fault.
+    pub(crate) fn relay_outage(period: Range<Time>) -> Self {
+        Self { outage: Some(period), ..Self::default() }
+    }
+
+    /// Returns a downtime after which all replicas continue from their logs, and no other fault.
+    pub(crate) fn downtime(downtime: Range<Time>) -> Self {
+        Self { resumes: vec![Resume { downtime, other_window: None }], ..Self::default() }
+    }
+
     fn hold_back(&self, requests: &mut [Request]) {
         for outage in self.outage.iter().chain(self.resumes.iter().map(|resume| &resume.downtime)) {
             for request in requests.iter_mut().filter(|request| outage.contains(&request.arrives)) {

@@ -19,7 +19,16 @@ const START: Time = 200_000;
 type Ends = Option<(f64, f64)>;
 
 /// Returns the distinct readings of a policy, in their order, in the windows that end within `period`.
-fn readings(policy: &str, mut requests: Vec<Request>, period: Range<Time>) -> Vec<Ends> {
+fn readings(policy: &str, requests: Vec<Request>, period: Range<Time>) -> Vec<Ends> {
+    readings_despite(&Faults::default(), policy, requests, period)
+}
+
+fn readings_despite(
+    faults: &Faults,
+    policy: &str,
+    mut requests: Vec<Request>,
+    period: Range<Time>,
+) -> Vec<Ends> {
     let job = Job {
         name: "job".to_owned(),
         transport: Transport::RemoteWrite,
@@ -30,7 +39,7 @@ fn readings(policy: &str, mut requests: Vec<Request>, period: Range<Time>) -> Ve
     let genesis = genesis(&job);
     let index = genesis.policy_index(policy).expect("the policy exists");
     requests.sort_by_key(|request| request.arrives);
-    let windows = cluster::run(&genesis, requests, &Faults::default(), ORIGIN).readings;
+    let windows = cluster::run(&genesis, requests, faults, ORIGIN).readings;
     let values = windows.range(period).map(|(_, readings)| readings[index].value());
     let mut ends = Vec::from_iter(values.map(|value| {
         let value = value?;
@@ -98,6 +107,34 @@ fn a_target_whose_scrapes_fail_may_still_have_its_last_value() {
         expected.extend(afterwards.map(|sum| Some((sum, sum))));
         assert_eq!(readings("depth-last-sum", requests, START..DURATION), expected, "{what}");
     }
+}
+
+#[test]
+fn a_failing_target_is_not_forgotten_in_an_outage() {
+    let all = || Vec::from_iter(failing_pod(DURATION).into_iter().chain(healthy_pod()));
+    let without = |gap: Range<Time>| {
+        Vec::from_iter(all().into_iter().filter(|request| !gap.contains(&request.arrives)))
+    };
+    let no_faults = Faults::default;
+    let later = || START + 20_000..START + 140_000;
+    for (what, faults, requests) in [
+        ("the replicas are down later", Faults::downtime(later()), without(later())),
+        ("the relay is down when it fails", Faults::relay_outage(START..START + 120_000), all()),
+        ("the relay is down later", Faults::relay_outage(later()), all()),
+        ("Prometheus restarts and writes no marker", no_faults(), without(START..START + 5_000)),
+        ("Prometheus is down when it fails", no_faults(), without(START..START + 120_000)),
+        ("Prometheus is down later", no_faults(), without(later())),
+    ] {
+        let found = readings_despite(&faults, "depth-last-sum", requests, DURATION - 30_000..DURATION);
+        assert_eq!(found, [Some((5.0, 35.0))], "{what}");
+    }
+}
+
+#[test]
+fn a_target_that_is_always_down_changes_no_reading() {
+    let mut requests = healthy_pod();
+    requests.extend(scrapes("dead", 1_000..DURATION, &[("up", 0.0)]));
+    assert_eq!(readings("depth-last-sum", requests, START..DURATION), [Some((5.0, 5.0))]);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use super::{ChainWalk, demand::Demand};
 use quorate_documents::{
     finding::{Finding, Symptom},
-    policy::{Condition, Statistic, ThresholdSide},
+    policy::{Condition, Indicator, SeriesAggregation, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_knowledge::windows::merge::selector_matches;
@@ -30,6 +30,8 @@ pub(crate) enum Evidence {
         is_certain: bool,
     },
     Clear,
+    /// A mean or quantile shows no symptom, but omits a target that cannot be scraped.
+    Partial,
     /// A histogram has had no events for this long.
     Idle {
         age: Millis,
@@ -59,7 +61,21 @@ impl ChainWalk<'_> {
         if self.symptom().is_none() && (is_doubtful || self.awaits_new_samples()) {
             return Evidence::Unknown;
         }
-        self.threshold_evidence().unwrap_or(Evidence::Clear)
+        let evidence = self.threshold_evidence().unwrap_or(Evidence::Clear);
+        let seems_healthy = matches!(evidence, Evidence::Clear | Evidence::Idle { .. });
+        if seems_healthy && self.omits_failing_target() { Evidence::Partial } else { evidence }
+    }
+
+    /// Returns whether a mean or quantile may have improved only because a target cannot be scraped. Other
+    /// statistics show that as a range.
+    fn omits_failing_target(&self) -> bool {
+        let Some(catalog) = self.local.catalog else { return false };
+        let rules = self.cycle.state().genesis().rules;
+        self.inputs().any(|(Indicator { selector, statistic, combine }, _)| {
+            let is_pooled = *combine == SeriesAggregation::Sum
+                && (*statistic == Statistic::Mean || statistic.quantile().is_some());
+            is_pooled && catalog.failing_series().any(|series| selector_matches(rules, selector, series))
+        })
     }
 
     /// Returns whether a proven finding shows that something is wrong.
@@ -141,9 +157,13 @@ impl ChainWalk<'_> {
             return false; // An ended series is what it looks for.
         }
         let Some(catalog) = self.local.catalog else { return false };
-        let rules = self.cycle.state().genesis().rules;
-        self.inputs().any(|(indicator, reading)| {
-            let IndicatorReading::NoSamples { since: Some(since), .. } = reading else { return false };
+        let state = self.cycle.state();
+        let rules = state.genesis().rules;
+        let mut inputs = self.inputs().zip(self.evaluation.indicator_indexes(self.index));
+        inputs.any(|((indicator, reading), index)| {
+            let IndicatorReading::NoSamples { .. } = reading else { return false };
+            // The reading's own time moves with each loss, and so past a marker that the loss has delayed.
+            let Some(since) = state.last_sampled(index) else { return false };
             let mut ended = catalog.ended_series(&indicator.selector);
             // A series that ended before the last sample does not explain the missing value.
             ended.any(|(series, at)| at >= since && selector_matches(rules, &indicator.selector, series))

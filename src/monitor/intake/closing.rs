@@ -83,7 +83,7 @@ impl Monitor {
     }
 
     /// Copies a closed window's diagnostics into the catalog: export intervals, counters whose first value
-    /// was too large to count, and series that have ended.
+    /// was too large to count, and series that have ended or lack a target.
     fn update_catalog(&mut self, window: WindowIndex, summaries: &SortedSummaries) {
         let end = window.end_time(self.parameters.window);
         self.catalog.record_export_intervals(summaries, self.parameters.window, end);
@@ -93,6 +93,8 @@ impl Monitor {
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
         let ended = partitions.flat_map(SourcePartition::take_ended_series);
         self.catalog.record_ended_series(ended, end, self.lookback.times(2));
+        let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        self.catalog.record_failing_series(partitions.flat_map(SourcePartition::take_failing_series));
     }
 
     /// Returns a report's list of the series that may be incomplete, if there are any. Also removes

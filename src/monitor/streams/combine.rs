@@ -92,6 +92,8 @@ pub(super) struct SeriesCombiner<'a> {
     /// Whether a stream got an end marker in this window, and whether any may still have a value.
     has_end_marker: bool,
     may_continue: bool,
+    /// Whether a stream is unreachable because the scrapes of its sender fail.
+    pub(super) has_failing_target: bool,
 }
 
 /// Returns how current the value is of a stream that has no new counter sample. `has_level_sample` is whether
@@ -147,7 +149,8 @@ impl<'a> SeriesCombiner<'a> {
         let has_counter_sample = self.apply_counter_samples(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
-        self.has_end_marker |= marker.is_some();
+        self.has_end_marker |= marker.is_some() && !window.closing.has_late_failure(window.key.sender);
+        self.has_failing_target |= stream.is_unreachable && window.failed_scrape.is_some();
         let interval = stream.established_interval(window);
         self.record_timing(stream, interval, window);
 
@@ -320,6 +323,7 @@ impl<'a> SeriesCombiner<'a> {
         self.reset_senders.clear();
         self.has_end_marker = false;
         self.may_continue = false;
+        self.has_failing_target = false;
     }
 
     /// Pools the statistics of a gauge's senders, with the newest sample as the last value. Senders that may

@@ -99,6 +99,7 @@ impl SenderStreams {
             if let StreamValue::Level(last) = stream.value
                 && recently_expired.contains(&stream.newest)
                 && !stream.has_ended
+                && !stream.is_dormant
                 && summaries.slot(key.series).is_none()
                 && may_still_export(key.sender)
             {

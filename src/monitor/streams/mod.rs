@@ -48,6 +48,9 @@ const MIN_STORED_TOTAL: Quantity = Quantity::from_i64(10);
 /// The total from which such a coincidence is too unlikely for a page.
 const UNMISTAKABLE_TOTAL: Quantity = Quantity::from_i64(1_000);
 
+/// How long after a target's last successful scrape a recording rule may end its series. Most rules read five minutes.
+const MAX_RULE_DELAY: Millis = Millis::from_secs(10 * 60);
+
 /// The window that is being closed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Closing<'a> {
@@ -76,6 +79,11 @@ impl Closing<'_> {
     const fn oldest_live(&self) -> UnixMillis {
         self.end().minus(self.lookback)
     }
+
+    /// Returns whether the sender's newest failed scrape is too old to make it unreachable, as in a relay's backlog.
+    fn has_late_failure(&self, sender: SenderId) -> bool {
+        self.failed_scrapes.get(&sender).is_some_and(|at| *at < self.oldest_live())
+    }
 }
 
 /// The streams of a partition, as of the newest closed window.
@@ -89,6 +97,8 @@ pub(crate) struct SenderStreams {
     pub(crate) large_first_values: Vec<(SeriesKey, Quantity)>,
     /// The series that their senders have ended since the last report.
     pub(crate) ended: Vec<SeriesKey>,
+    /// The series that lack a target in the newest closed window, because its scrapes fail.
+    pub(crate) failing: Vec<SeriesKey>,
     /// Since when some sender has exported in every lookback.
     exporting_since: Option<UnixMillis>,
     limit: usize,
@@ -103,6 +113,7 @@ impl SenderStreams {
             cut_off: BTreeSet::new(),
             large_first_values: Vec::new(),
             ended: Vec::new(),
+            failing: Vec::new(),
             exporting_since: None,
             limit,
             started_at,
@@ -120,6 +131,7 @@ impl SenderStreams {
             cut_off: BTreeSet::new(),
             large_first_values: Vec::new(),
             ended: Vec::new(),
+            failing: Vec::new(),
             ..*self
         }
     }
@@ -146,6 +158,8 @@ impl SenderStreams {
         let mut overdue = BTreeSet::new();
         let mut cut_off = BTreeSet::new();
         let mut turnover = TurnoverFinder::default();
+        let mut ended = BTreeSet::new();
+        self.failing.clear();
 
         // The streams, one for each sender, are sorted by series. Each round combines those of one series.
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
@@ -166,7 +180,10 @@ impl SenderStreams {
                 cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
                 if combiner.has_ended() {
-                    self.ended.push(SeriesKey::clone(&entry.key));
+                    ended.insert(series);
+                }
+                if combiner.has_failing_target {
+                    self.failing.push(SeriesKey::clone(&entry.key));
                 }
             }
             combiner.clear();
@@ -177,8 +194,41 @@ impl SenderStreams {
         self.keep_dropouts(closing, &exports, index, &mut summaries);
         cut_off.extend(self.find_cut_off_senders(overdue, export_spread(closing.length)));
         self.record_cut_off_series(&cut_off, index);
+        ended.extend(self.find_ends_without_streams(closing, samples));
+        self.record_ended_series(closing, &ended, index);
         self.finish_exports(exports, closing);
         summaries
+    }
+
+    /// Returns the series whose end marker was delayed until their streams had expired, as by an outage of a relay.
+    fn find_ends_without_streams(
+        &self,
+        closing: &Closing<'_>,
+        samples: &WindowSamples,
+    ) -> impl Iterator<Item = SeriesId> {
+        let is_end = |key: &&StreamKey| {
+            let is_failing = closing.failed_scrapes.contains_key(&key.sender)
+                || self.exports.failed_scrape(key.sender, closing.failed_scrapes).is_some();
+            !is_failing && !self.has_series(key.series)
+        };
+        samples.ended.keys().filter(is_end).map(|key| key.series)
+    }
+
+    /// Records the `ended` series, except those of recording rules that may only lack a target whose scrapes fail.
+    fn record_ended_series(
+        &mut self,
+        closing: &Closing<'_>,
+        ended: &BTreeSet<SeriesId>,
+        index: &SeriesIndex,
+    ) {
+        // In the shared partition, the target may belong to any other source.
+        let has_outage =
+            closing.has_quota && self.exports.has_outage_since(closing.end().minus(MAX_RULE_DELAY));
+        for entry in ended.iter().filter_map(|series| index.entry(*series)) {
+            if !has_outage || !is_recording_rule(&entry.key) {
+                self.ended.push(SeriesKey::clone(&entry.key));
+            }
+        }
     }
 
     /// Stores the exports of the closed window, and updates since when some sender has been exporting.
@@ -245,7 +295,10 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) {
         for key in samples.levels.keys() {
-            self.streams.entry(*key).or_insert_with(Stream::level);
+            let stream = self.streams.entry(*key).or_insert_with(Stream::level);
+            if stream.is_dormant {
+                *stream = Stream::level();
+            }
         }
         for key in samples.deltas.keys() {
             self.streams
@@ -386,9 +439,10 @@ impl SenderStreams {
         if quota::fits(self.streams.len(), buckets, self.limit) {
             return lost;
         }
-        // Over the quota, first drop the expired levels that are kept only to learn their interval.
+        // Over the quota, first drop the expired levels that are kept only to learn their interval, or that are dormant.
         self.streams.retain(|_, stream| {
-            stream.is_live(closing) || stream.is_unreachable || !stream.may_be_slow_level(closing)
+            let is_optional = stream.is_dormant || stream.may_be_slow_level(closing);
+            stream.is_live(closing) || stream.is_unreachable || !is_optional
         });
         let usage = self
             .streams
@@ -428,7 +482,9 @@ impl SenderStreams {
                 index.forget_stream(key.series, key.start);
                 self.exports.record_evicted_counter(key.sender);
             }
-            is_needed
+            stream.is_dormant =
+                !is_needed && stream.awaits_scrape && matches!(stream.value, StreamValue::Level(_));
+            is_needed || stream.is_dormant
         });
         buckets
     }
@@ -485,11 +541,15 @@ fn is_same_target(earlier: Export, current: Option<&Export>, entry: &SeriesEntry
         Some(SenderId::UNKNOWN) => true, // The sender is not scraped, so it has no target labels.
         Some(_) => {
             // A recording rule can start to copy an old total at any time.
-            let is_recording_rule = entry.key.name.contains(':');
-            current.is_some_and(|current| current.labels == earlier.labels) && !is_recording_rule
+            current.is_some_and(|current| current.labels == earlier.labels) && !is_recording_rule(&entry.key)
         }
         None => false, // That window had scrapes of several targets.
     }
+}
+
+/// Returns whether the series has a colon in its name, which Prometheus reserves for recording rules.
+fn is_recording_rule(series: &SeriesKey) -> bool {
+    series.name.contains(':')
 }
 
 /// Returns the most events that a new counter is believed to have counted within `period`.
@@ -507,15 +567,16 @@ fn stream_window<'a>(
     current: &WindowExports,
     history: &Exports,
 ) -> StreamWindow<'a> {
+    let earlier = history.earlier(key.sender);
     StreamWindow {
         closing,
         lost_until,
         key,
         export: current.get(&key.sender).map(|export| export.at),
         failed_scrape: history.failed_scrape(key.sender, closing.failed_scrapes),
-        is_paired: history
-            .earlier(key.sender)
-            .is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
+        is_scraped: earlier.is_some_and(|earlier| earlier.export.labels != Some(SenderId::UNKNOWN)),
+        is_removed: history.is_removed(key.sender),
+        is_paired: earlier.is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
     }
 }
 

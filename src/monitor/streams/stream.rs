@@ -23,6 +23,10 @@ pub(super) struct StreamWindow<'a> {
     pub(super) export: Option<UnixMillis>,
     /// The time of the sender's newest scrape, if it failed.
     pub(super) failed_scrape: Option<UnixMillis>,
+    /// Whether the sender's earlier export was a scrape.
+    pub(super) is_scraped: bool,
+    /// Whether Prometheus has removed the sender as a target in the window.
+    pub(super) is_removed: bool,
     /// Whether two servers have recently taken turns to scrape the sender.
     pub(super) is_paired: bool,
 }
@@ -44,6 +48,11 @@ pub(super) struct Stream {
     pub(super) has_ended: bool,
     /// Whether the stream has ended only because the scrapes of its sender fail, or because its samples are too rare.
     pub(super) is_unreachable: bool,
+    /// Whether a failed scrape would explain why the stream has no newer sample. That lasts while nothing arrives from
+    /// the target, as in an outage of Prometheus or a relay.
+    pub(super) awaits_scrape: bool,
+    /// Whether the stream is a level that is kept only because of `awaits_scrape`. A new sample replaces it.
+    pub(super) is_dormant: bool,
     /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does. It is
     /// `None` while the stream has shown no export interval.
     pub(super) is_early: Option<bool>,
@@ -122,6 +131,8 @@ impl Stream {
             gaps: Gaps::default(),
             has_ended: false,
             is_unreachable: false,
+            awaits_scrape: false,
+            is_dormant: false,
             is_early: None,
             has_periodic_sender: false,
             value,
@@ -162,10 +173,26 @@ impl Stream {
         let ends_now = !self.has_ended && marker.is_some_and(|marker| marker >= self.newest);
         self.has_ended |= ends_now;
 
-        let was_ended_by_failed_scrape = self.is_unreachable && self.has_ended;
+        // A value can also just expire, because a restarted Prometheus writes no markers for its earlier series.
+        let is_live = self.is_live(window.closing);
         let is_scrape_failing =
-            (ends_now || was_ended_by_failed_scrape) && self.has_recent_failed_scrape(window);
+            (ends_now || (self.awaits_scrape && !is_live)) && self.has_recent_failed_scrape(window);
         self.is_unreachable = is_scrape_failing || self.awaits_slow_export(window.closing);
+        self.awaits_scrape = if is_live {
+            window.is_scraped
+        } else {
+            is_scrape_failing || (self.awaits_scrape && !self.is_gone(ends_now, window))
+        };
+    }
+
+    /// Returns whether a stream without a value will not return, given that no scrape of its sender is failing.
+    fn is_gone(&self, ends_now: bool, window: &StreamWindow<'_>) -> bool {
+        // An outage can delay a marker, and the failed scrape that wrote it is then too old to count.
+        let has_timely_marker = ends_now && self.newest >= window.closing.oldest_live();
+        has_timely_marker
+            || window.export.is_some()
+            || window.is_removed
+            || window.closing.end().since(self.newest) > SERIES_IDLE_TIMEOUT
     }
 
     /// Returns whether a scrape of the sender has failed since the stream's last sample, and that sample is
