@@ -57,6 +57,8 @@ pub(super) struct PrefectReader {
     longest_page: AtomicUsize,
     /// The names by ID. Prefect cannot rename a flow.
     flows: Mutex<BTreeMap<String, String>>,
+    /// The runs that had started ahead of their time at the last listing. One request finds those of all deployments.
+    early_runs: Mutex<RunsByPipeline>,
 }
 
 /// One deployment's runs that were due by `now`.
@@ -92,6 +94,8 @@ impl Reader for PrefectReader {
             // The quota depends on the number of deployments, so it is applied again.
             self.deployments.store(pipelines.len(), Ordering::Relaxed);
             self.apply_quota().await;
+            let early_runs = self.list_early_runs(now).await?;
+            *self.early_runs.lock().unwrap_or_else(PoisonError::into_inner) = early_runs;
             Ok(Listing { blockers: self.list_dead_runs(now).await, ..Listing::of(pipelines) })
         })
     }
@@ -113,7 +117,17 @@ impl Reader for PrefectReader {
             let runs = json!({ "deployment_id": { "any_": ids }, "expected_start_time": due_by(now) });
             let filter = json!({ "flow_runs": runs, "sort": NEWEST_FIRST });
             let (page, is_complete) = self.read_page("/flow_runs/filter", &filter, 0).await?;
-            Ok(NewestRuns { runs: group_by_deployment(page, now), is_complete })
+            let mut runs = group_by_deployment(page, now);
+            let oldest_due = runs.values().flatten().map(|run| run.due).min();
+            for id in ids {
+                // The newest runs must have no gap, so an early run that is older than the page stays out.
+                let mut early_runs = self.early_runs_of(id);
+                early_runs.retain(|run| is_complete || oldest_due.is_some_and(|due| due <= run.due));
+                for run in early_runs {
+                    runs.entry((*id).to_owned()).or_default().push(run);
+                }
+            }
+            Ok(NewestRuns { runs, is_complete })
         })
     }
 
@@ -146,6 +160,9 @@ impl Reader for PrefectReader {
                     runs: history.runs.iter().chain(scheduled.runs.iter()).cloned().collect(),
                     ..scheduled
                 };
+            }
+            for run in self.early_runs_of(&deployment.id) {
+                history.runs.insert(run);
             }
 
             // An earlier pause leaves the same gap as a dead scheduler. A planned future run shows that the scheduler
@@ -203,6 +220,7 @@ impl PrefectReader {
             deployments: AtomicUsize::new(0),
             longest_page: AtomicUsize::new(0),
             flows: Mutex::default(),
+            early_runs: Mutex::default(),
         }
     }
 
@@ -214,6 +232,24 @@ impl PrefectReader {
 
     fn flows(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
         self.flows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn early_runs_of(&self, deployment: &str) -> Vec<Run> {
+        let early_runs = self.early_runs.lock().unwrap_or_else(PoisonError::into_inner);
+        early_runs.get(deployment).cloned().unwrap_or_default()
+    }
+
+    /// Returns one page of the runs that have started, although their scheduled time is still to come. A filter on
+    /// that time leaves them out, and Prefect cannot combine an `or` of two times with the run's `deployment_id`.
+    async fn list_early_runs(&self, now: UnixMillis) -> Result<RunsByPipeline, RequestError> {
+        let runs = json!({
+            "expected_start_time": { "after_": to_rfc_3339(now) },
+            "start_time": { "is_null_": false },
+            "deployment_id": { "is_null_": false },
+        });
+        let filter = json!({ "flow_runs": runs, "sort": "START_TIME_DESC" });
+        let (page, _) = self.read_page("/flow_runs/filter", &filter, 0).await?;
+        Ok(group_by_deployment(page, now))
     }
 
     /// Lists all deployments. Their names include those of their flows, which are fetched once and cached.

@@ -213,7 +213,8 @@ class Records(PrefectTest):
             wait_until(lambda: self.sql("SELECT 1 FROM flow_run WHERE state_type = 'RUNNING'"), "the retry")
             held = self.held_runs(probe, "old")[run]
             self.assertEqual(held["state"], "open")
-            self.assertGreaterEqual(held["queued"], retried_at - 1)
+            # The first attempt took 1 s, which still counts.
+            self.assertGreaterEqual(held["queued"], retried_at - 1001)
             self.lab.end_open_runs("old", "succeed")
             held = self.held_runs(probe, "old")[run]
             self.assertEqual(held["state"], "succeeded")
@@ -231,6 +232,37 @@ class Records(PrefectTest):
             self.lab.start_worker()
             self.wait_for_end("old")
             self.assertGreaterEqual(self.held_runs(probe, "old")[run]["queued"], retried_at - 1000)
+
+    def test_a_run_that_is_rescheduled_again_and_again_pages(self):
+        first = self.deploy_due("evicted", count=4, work_pool_name="live")
+        for run in self.lab.runs("evicted")[-4:]:
+            for _ in range(4):
+                self.lab.set_state(run.id, "PENDING")
+                self.lab.set_state(run.id, "RUNNING")
+                # `prefect flow-run execute` proposes this on SIGTERM, if it is set to reschedule.
+                self.assertTrue(self.lab.set_state(run.id, "SCHEDULED", name="AwaitingRetry"))
+        self.assertEqual(self.assert_statuses(evicted="page")["evicted"]["since_ms"], first * 1000)
+
+    def test_a_future_run_ends_a_page_only_if_it_has_run(self):
+        future = "SELECT id FROM flow_run WHERE deployment_id = ? AND state_type = 'SCHEDULED'"
+        runs = {}
+        for name in ("early", "marked"):
+            self.deploy(name, BROKEN, DAY, age=2 * HOUR)
+            self.lab.call("POST", f"deployments/{self.lab.ids[name]}/schedule", {})
+            runs[name] = self.sql(f"{future} ORDER BY expected_start_time", self.lab.ids[name])[0]["id"]
+        watcher = self.watch()
+        self.wait_for_incidents(watcher, early="page", marked="page")
+        self.lab.set_state(runs["marked"], "COMPLETED", force=True)
+        self.lab.set_state(runs["early"], "SCHEDULED", force=True)
+        self.wait_for_incidents(watcher, marked="page")
+        self.assert_statuses(early="well", marked="page")
+
+    def test_the_time_of_a_run_that_was_started_early_is_not_missed(self):
+        run = self.deploy("early", period=DAY, age=20 * HOUR)[-1]
+        started = format_time(time.time() - 30 * HOUR)
+        self.sql("UPDATE flow_run SET start_time = ?, end_time = ? WHERE id = ?", started, started, run)
+        self.lab.call("POST", f"deployments/{self.lab.ids['early']}/schedule", {})
+        self.assert_statuses(early="well")
 
     def test_a_page_names_the_work_queue_that_is_paused(self):
         self.lab.start_worker()

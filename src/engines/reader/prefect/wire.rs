@@ -15,6 +15,12 @@ use crate::{
 use quorate_pipelines::{Labels, Run, RunState, Trigger};
 use quorate_types::{Millis, UnixMillis, null_as_empty};
 
+/// The most attempts beyond a flow's own retries that count as a new queueing. Evictions and automations repeat a run
+/// as a person does, and without a limit they would delay its page forever.
+const MAX_NEW_QUEUEINGS: u64 = 3;
+/// A run that starts this long before its time was moved forward. A shorter lead can come from rounding or clock skew.
+const MIN_EARLY_START: Millis = Millis::from_secs(60);
+
 #[derive(Debug, Deserialize)]
 pub(in crate::reader) struct Deployment {
     pub(in crate::reader) id: String,
@@ -62,6 +68,7 @@ pub(in crate::reader) struct FlowRun {
     pub(in crate::reader) run_count: u64,
     created: Time,
     expected_start_time: Option<Time>,
+    start_time: Option<Time>,
     end_time: Option<Time>,
     /// In seconds.
     total_run_time: Option<f64>,
@@ -141,8 +148,14 @@ fn to_duration(seconds: f64) -> Millis {
 }
 
 impl FlowRun {
-    pub(in crate::reader) fn due(&self) -> UnixMillis {
-        self.expected_start_time.unwrap_or(self.created).0
+    /// Returns the scheduled time, or the start of a run that a person has started early.
+    fn due(&self) -> UnixMillis {
+        let scheduled = self.expected_start_time.unwrap_or(self.created).0;
+        match self.start_time {
+            // Prefect also gives a start to a future run that is only marked as ended.
+            Some(Time(start)) if self.run_count > 0 && scheduled.since(start) >= MIN_EARLY_START => start,
+            Some(_) | None => scheduled,
+        }
     }
 
     pub(in crate::reader) fn to_run(&self) -> Run {
@@ -156,27 +169,28 @@ impl FlowRun {
             Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,
         };
-        let queued = match state {
-            _ if !self.was_queued_again() => self.created.0,
-            // Prefect does not record when a person retried it, so estimate that from the last change of
-            // state, or from the end and the run time.
-            RunState::Open | RunState::Missed => changed,
-            RunState::Succeeded { .. } | RunState::Failed { .. } => {
-                ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
-            }
+        let queued = if self.was_queued_again() {
+            // Prefect does not record when that was. The estimate includes the run time of all attempts, so that the
+            // clock of a run that is evicted and rescheduled does not go back to zero.
+            ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
+        } else {
+            self.created.0
         };
         Run { id: self.id.clone(), trigger: self.trigger(), due: self.due(), queued, state }
     }
 
-    /// Returns whether a person has retried the run. It then has more attempts than its own retries explain.
+    /// Returns whether the run was repeated beyond its flow's own retries, at most [`MAX_NEW_QUEUEINGS`] times.
     fn was_queued_again(&self) -> bool {
         let policy = self.empirical_policy.as_ref();
         let is_waiting =
             self.state.as_ref().is_some_and(|state| ["SCHEDULED", "PENDING"].contains(&&*state.kind));
         // An attempt that waits to start is not in `run_count` yet, and the first attempt is no retry.
         let retries = self.run_count.saturating_add(is_waiting.into()).saturating_sub(1);
-        retries > policy.and_then(|policy| policy.retries).unwrap_or(0)
-            || policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"))
+        let repeats = retries.saturating_sub(policy.and_then(|policy| policy.retries).unwrap_or(0));
+        // A forced retry, such as that of `prefect flow-run retry`, does not set this.
+        let is_rescheduled = policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"));
+        // Prefect counts only attempts that start, so nothing would limit those of a run that never does.
+        self.run_count > 0 && repeats <= MAX_NEW_QUEUEINGS && (repeats > 0 || is_rescheduled)
     }
 
     fn trigger(&self) -> Trigger {
@@ -189,6 +203,59 @@ impl FlowRun {
             Trigger::Pipeline
         } else {
             Trigger::Manual
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::{FlowRun, Run, UnixMillis};
+    use crate::reader::time::to_rfc_3339;
+
+    const DUE: u64 = 100_000;
+
+    fn at(seconds: u64) -> UnixMillis {
+        UnixMillis::new(seconds * 1_000)
+    }
+
+    /// Translates a run that has been in the state `kind` since 600 s after [`DUE`].
+    fn translate(kind: &str, mut fields: Value) -> Run {
+        fields["id"] = json!("run");
+        fields["auto_scheduled"] = json!(true);
+        fields["created"] = json!(to_rfc_3339(at(0)));
+        fields["expected_start_time"] = json!(to_rfc_3339(at(DUE)));
+        fields["state"] = json!({"type": kind, "timestamp": to_rfc_3339(at(DUE + 600))});
+        serde_json::from_value::<FlowRun>(fields).unwrap().to_run()
+    }
+
+    #[test]
+    fn repeats_delay_the_clock_only_by_the_waits_of_the_first_three() {
+        let rescheduled = json!({"retry_type": "reschedule"});
+        for (kind, run_count, run_time, policy, delay) in [
+            ("SCHEDULED", 1, 10, json!({}), 590),
+            ("RUNNING", 2, 590, json!({}), 10),
+            ("RUNNING", 4, 30, json!({}), 570),
+            ("SCHEDULED", 4, 40, json!({}), 0),
+            ("RUNNING", 5, 40, rescheduled.clone(), 0),
+            ("SCHEDULED", 0, 0, rescheduled, 0),
+            ("RUNNING", 3, 20, json!({"retries": 2}), 0),
+            ("SCHEDULED", 1, 10, json!({"retries": 2, "retry_type": "reschedule"}), 590),
+        ] {
+            let fields =
+                json!({"run_count": run_count, "total_run_time": run_time, "empirical_policy": policy});
+            assert_eq!(translate(kind, fields.clone()).ready_since(), at(DUE + delay), "{kind} {fields}");
+        }
+    }
+
+    #[test]
+    fn a_run_that_was_started_early_is_due_at_its_start() {
+        for (run_count, start, due) in
+            [(1, DUE - 3_600, DUE - 3_600), (1, DUE - 1, DUE), (0, DUE - 3_600, DUE)]
+        {
+            let fields = json!({"run_count": run_count, "start_time": to_rfc_3339(at(start))});
+            assert_eq!(translate("COMPLETED", fields.clone()).due, at(due), "{fields}");
         }
     }
 }
