@@ -388,6 +388,42 @@ class Records(PrefectTest):
         self.assertEqual(harness.scan(self.flags).engine_problems, [])
 
 
+class Pools(PrefectTest):
+    def add_late_runs(self, name, count, **fields):
+        self.deploy(name, ["SCHEDULED"] * count, 1, schedules=[], **fields)
+        late = """UPDATE flow_run SET state_name = 'Late', run_count = 0, start_time = NULL, end_time = NULL
+            WHERE deployment_id = ?"""
+        self.sql(late, self.lab.ids[name])
+
+    def test_only_runs_that_more_slots_would_start_are_a_backlog(self):
+        expected = {"plain": 5, "queue": 0, "deployment": 0, "higher": 5, "stale": 5}
+        for pool in expected:
+            self.lab.create_pool(pool, 2)
+        self.add_late_runs("plain", 5, work_pool_name="plain")
+        self.add_late_runs("queue", 5, work_pool_name="queue")
+        self.lab.call("PATCH", "work_pools/queue/queues/default", {"concurrency_limit": 2})
+        self.add_late_runs("deployment", 5, work_pool_name="deployment", concurrency_limit=2)
+        self.add_late_runs("higher", 5, work_pool_name="higher", concurrency_limit=3)
+        self.lab.call("PATCH", "work_pools/higher/queues/default", {"concurrency_limit": 3})
+        self.lab.call("POST", "work_pools/stale/queues", {"name": "old", "is_paused": True})
+        self.add_late_runs("held", 210, work_pool_name="stale", work_queue_name="old")
+        self.add_late_runs("stale", 5, work_pool_name="stale")
+        for pool in expected:
+            self.deploy(f"ended-{pool}", ["COMPLETED"] * 2, 1, schedules=[], work_pool_name=pool)
+        # Each pool seems to have been full a moment ago, and to wait for its worker's next poll.
+        ended = "UPDATE flow_run SET end_time = ? WHERE state_type = 'COMPLETED'"
+        self.sql(ended, format_time(time.time() + HOUR))
+        self.sql("UPDATE work_queue SET status = 'READY', last_polled = ?", format_time(time.time() + HOUR))
+        watcher = self.watch()
+
+        def read_backlogs():
+            gauge = r'pool_moving_backlog{.*pool="(\w+)".*} (\d+)'
+            found = re.findall(gauge, fetch(f"{watcher.url}/metrics"))
+            return {pool: int(value) for pool, value in found if pool in expected}
+
+        self.assertEqual(wait_until(read_backlogs, "the gauges of the pools", 300), expected)
+
+
 class Settings(PrefectTest):
     def restart(self, **settings):
         self.addCleanup(self.lab.start_server)

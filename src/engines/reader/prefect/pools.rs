@@ -2,15 +2,17 @@
 //!
 //! Invariant: the number of requests is bounded, however many pools are full.
 
+mod inner_limits;
 mod occupancy;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::json;
 
+use self::inner_limits::Startable;
 use super::PrefectReader;
 use crate::{
     RequestError,
@@ -27,6 +29,8 @@ const MAX_PAGES_OF_LATE_RUNS: usize = 3;
 struct Queue {
     id: String,
     name: String,
+    /// The pool of a queue.
+    work_pool_id: Option<String>,
     #[serde(default)]
     is_paused: bool,
     concurrency_limit: Option<u64>,
@@ -35,30 +39,10 @@ struct Queue {
 }
 
 #[derive(Deserialize)]
-struct Deployment {
-    id: String,
-    global_concurrency_limit: Option<DeploymentLimit>,
-}
-
-#[derive(Deserialize)]
-struct DeploymentLimit {
-    limit: u64,
-    active_slots: u64,
-}
-
-#[derive(Deserialize)]
 struct PoolRun {
     work_pool_id: Option<String>,
-    work_queue_id: Option<String>,
-    deployment_id: Option<String>,
     expected_start_time: Option<Time>,
     end_time: Option<Time>,
-}
-
-impl Deployment {
-    fn is_full(&self) -> bool {
-        self.global_concurrency_limit.as_ref().is_some_and(|own| own.active_slots >= own.limit)
-    }
 }
 
 impl PoolRun {
@@ -108,9 +92,8 @@ impl PrefectReader {
         pools: &[&Queue],
         now: UnixMillis,
     ) -> Result<BTreeMap<String, Option<Backlog>>, RequestError> {
-        let (mut late, unread) = self.read_late_runs(pools).await?;
-
-        self.retain_startable(&mut late).await?;
+        let startable = self.read_startable(pools).await?;
+        let (late, unread) = self.read_late_runs(pools, &startable).await?;
         let last_ends = self.read_last_ends(pools, now).await?;
         let mut backlogs = BTreeMap::new();
         for pool in pools {
@@ -128,6 +111,7 @@ impl PrefectReader {
     async fn read_late_runs<'a>(
         &self,
         pools: &[&'a Queue],
+        startable: &Startable,
     ) -> Result<(Vec<PoolRun>, Vec<&'a Queue>), RequestError> {
         // A few pools can fill a page, so each further page is only for the pools that have not appeared yet.
         let mut late = Vec::new();
@@ -139,7 +123,7 @@ impl PrefectReader {
             if page_number > 0 && asked.iter().any(can_grow) {
                 asked.retain(can_grow);
             }
-            let (page, has_all_runs) = self.list_late_runs(&asked).await?;
+            let (page, has_all_runs) = self.list_late_runs(&asked, startable).await?;
             let is_read = |pool: &Queue| {
                 let was_asked = asked.iter().any(|other| other.id == pool.id);
                 was_asked && (has_all_runs || page.iter().any(|run| run.is_in(pool)))
@@ -150,14 +134,23 @@ impl PrefectReader {
         Ok((late, unread))
     }
 
-    /// Returns the oldest late runs of these pools, and whether there are no others.
-    async fn list_late_runs(&self, pools: &[&Queue]) -> Result<(Vec<PoolRun>, bool), RequestError> {
-        if pools.is_empty() {
+    /// Returns the oldest late runs that more slots in these pools would start, and whether there are no others.
+    async fn list_late_runs(
+        &self,
+        pools: &[&Queue],
+        startable: &Startable,
+    ) -> Result<(Vec<PoolRun>, bool), RequestError> {
+        let queue_ids = startable.queue_ids(pools);
+        if queue_ids.is_empty() {
             return Ok((Vec::new(), true));
         }
+        // The server leaves out the runs that are held back, so that they cannot fill the page.
         let filter = json!({
-            "flow_runs": { "state": { "name": { "any_": ["Late"] } } },
-            "work_pools": { "id": { "any_": Vec::from_iter(pools.iter().map(|pool| &pool.id)) } },
+            "flow_runs": {
+                "state": { "name": { "any_": ["Late"] } },
+                "deployment_id": { "any_": startable.deployment_ids() },
+            },
+            "work_pool_queues": { "id": { "any_": queue_ids } },
             "sort": "EXPECTED_START_TIME_ASC",
         });
         self.read_page("/flow_runs/filter", &filter, 0).await
@@ -187,36 +180,6 @@ impl PrefectReader {
             .rev()
             .filter_map(|run| Some((run.work_pool_id?, run.end_time?.0)))
             .collect())
-    }
-
-    /// Removes the runs that their queue or their deployment holds back, which more slots would not start.
-    async fn retain_startable(&self, late: &mut Vec<PoolRun>) -> Result<(), RequestError> {
-        // A worker starts only the runs of deployments.
-        late.retain(|run| run.deployment_id.is_some());
-        if late.is_empty() {
-            return Ok(());
-        }
-        let queue_ids = BTreeSet::from_iter(late.iter().filter_map(|run| run.work_queue_id.as_ref()));
-        let filter = json!({ "work_queues": { "id": { "any_": queue_ids } } });
-        let queues: Vec<Queue> = self.read_all("/work_queues/filter", &filter).await?;
-
-        let deployment_ids = BTreeSet::from_iter(late.iter().filter_map(|run| run.deployment_id.as_ref()));
-        let filter = json!({ "deployments": { "id": { "any_": deployment_ids } } });
-        let deployments: Vec<Deployment> = self.read_all("/deployments/filter", &filter).await?;
-
-        // Prefect's order is not stable between pages. A run whose queue or deployment was missed does not count.
-        let has_open_queue = |run: &PoolRun| {
-            queues
-                .iter()
-                .any(|queue| run.work_queue_id.as_ref() == Some(&queue.id) && !queue.holds_runs_back())
-        };
-        let has_open_deployment = |run: &PoolRun| {
-            deployments
-                .iter()
-                .any(|deployment| run.deployment_id.as_ref() == Some(&deployment.id) && !deployment.is_full())
-        };
-        late.retain(|run| has_open_queue(run) && has_open_deployment(run));
-        Ok(())
     }
 }
 

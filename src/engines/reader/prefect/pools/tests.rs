@@ -1,4 +1,4 @@
-//! Tests the backlog of a work pool that has a free slot at the instant of the read.
+//! Tests which late runs are a work pool's backlog, whatever the instant of the read.
 
 use std::sync::Arc;
 
@@ -15,6 +15,8 @@ use crate::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Millis;
 
+const PAGE: usize = 20;
+
 fn ago(seconds: u64) -> String {
     to_rfc_3339(wall_clock().minus(Millis::from_secs(seconds)))
 }
@@ -27,30 +29,69 @@ fn ended(started_ago: u64, ended_ago: u64) -> Value {
     json!({"work_pool_id": "pool", "run_count": 1, "start_time": ago(started_ago), "end_time": ago(ended_ago)})
 }
 
-/// Reads a pool of three slots that has these runs, and one run that has been late for five minutes.
+fn queue(id: &str, limit: Option<u64>) -> Value {
+    json!({"id": id, "name": id, "work_pool_id": "pool", "concurrency_limit": limit, "active_slots": 0})
+}
+
+fn deployment(id: &str, limit: Option<u64>) -> Value {
+    let limit = limit.map(|limit| json!({"limit": limit, "active_slots": 0}));
+    json!({"id": id, "work_pool_name": "etl", "global_concurrency_limit": limit})
+}
+
+/// Returns `count` runs that have been late for five minutes.
+fn late(queue: &str, deployment: &str, count: usize) -> Vec<Value> {
+    let run = json!({
+        "work_pool_id": "pool", "work_queue_id": queue, "deployment_id": deployment, "expected_start_time": ago(300),
+    });
+    vec![run; count]
+}
+
+/// The runs of a pool that was full a moment ago, and whose worker has not polled since.
+fn just_ended() -> Vec<Value> {
+    vec![ended(9, 2), ended(9, 3), ended(9, 4)]
+}
+
+fn moving(waiting: u64) -> Option<Backlog> {
+    Some(Backlog { waiting, is_moving: true })
+}
+
+/// Reads a pool of three slots that has these runs, and one late run.
 async fn read_backlog(runs: Vec<Value>) -> Option<Backlog> {
+    read_pool(runs, vec![queue("q", None)], vec![deployment("a", None)], late("q", "a", 1)).await
+}
+
+/// Reads a pool of three slots from a server whose pages have [`PAGE`] items.
+async fn read_pool(
+    runs: Vec<Value>,
+    queues: Vec<Value>,
+    deployments: Vec<Value>,
+    late: Vec<Value>,
+) -> Option<Backlog> {
     let (ended, active): (Vec<_>, Vec<_>) = runs.iter().cloned().partition(|run| run["end_time"].is_string());
     let pool = json!({"id": "pool", "name": "etl", "concurrency_limit": 3, "active_slots": active.len()});
-    let late = json!({
-        "work_pool_id": "pool", "work_queue_id": "own", "deployment_id": "own", "expected_start_time": ago(300),
-    });
     let list_runs = async move |Json(body): Json<Value>| {
         let filter = &body["flow_runs"];
+        let has = |ids: &Value, id: &Value| ids["any_"].as_array().unwrap().contains(id);
+        let is_selected = |run: &Value| {
+            has(&filter["deployment_id"], &run["deployment_id"])
+                && has(&body["work_pool_queues"]["id"], &run["work_queue_id"])
+        };
         if filter["operator"] == "or_" {
             Json(runs)
         } else if filter["end_time"].is_object() {
             Json(ended)
         } else {
-            Json(vec![late])
+            Json(late.into_iter().filter(is_selected).take(PAGE).collect())
         }
     };
-    let list_one = |item: Value| {
-        post(async move |Json(body): Json<Value>| Json(Vec::from_iter((body["offset"] == 0).then_some(item))))
+    let list = |items: Vec<Value>| {
+        post(async move |Json(body): Json<Value>| Json(if body["offset"] == 0 { items } else { Vec::new() }))
     };
     let router = Router::new()
-        .route("/work_pools/filter", list_one(pool))
-        .route("/flow_runs/filter", post(list_runs))
-        .fallback(list_one(json!({"id": "own", "name": "default"})));
+        .route("/work_pools/filter", list(vec![pool]))
+        .route("/work_queues/filter", list(queues))
+        .route("/deployments/filter", list(deployments))
+        .route("/flow_runs/filter", post(list_runs));
     let credentials = Arc::new(StoredCredentials::new(Login::Anonymous, None));
     let connection = Connection::new(Transport::new(serve(router).await, LIMITS), credentials);
     let reader = PrefectReader::new(connection, Purpose::Watch);
@@ -59,9 +100,8 @@ async fn read_backlog(runs: Vec<Value>) -> Option<Backlog> {
 
 #[tokio::test]
 async fn a_slot_that_is_free_until_the_worker_polls_does_not_end_the_backlog() {
-    let moving = Some(Backlog { waiting: 1, is_moving: true });
-    assert_eq!(read_backlog(vec![running(20), ended(20, 2), ended(10, 3)]).await, moving);
-    assert_eq!(read_backlog(vec![ended(9, 2), ended(9, 3), ended(9, 4)]).await, moving);
+    assert_eq!(read_backlog(vec![running(20), ended(20, 2), ended(10, 3)]).await, moving(1));
+    assert_eq!(read_backlog(just_ended()).await, moving(1));
 }
 
 #[tokio::test]
@@ -75,4 +115,35 @@ async fn a_pool_that_its_worker_never_fills_has_no_backlog() {
         read_backlog(vec![running(1), ended(20, 9), running(20), retried]).await,
         Some(Backlog::default())
     );
+}
+
+#[tokio::test]
+async fn late_runs_are_a_backlog_only_if_their_own_limits_are_above_the_pools() {
+    let none = Some(Backlog::default());
+    for (queue_limit, deployment_limit, backlog) in [
+        (Some(3), None, none),
+        (None, Some(3), none),
+        (Some(4), Some(1), none),
+        (Some(4), None, moving(2)),
+        (None, Some(4), moving(2)),
+    ] {
+        let queues = vec![queue("q", queue_limit)];
+        let read =
+            read_pool(just_ended(), queues, vec![deployment("a", deployment_limit)], late("q", "a", 2));
+        assert_eq!(read.await, backlog, "{queue_limit:?} {deployment_limit:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_page_of_held_runs_hides_no_backlog() {
+    let mut paused = queue("old", None);
+    paused["is_paused"] = json!(true);
+    for (old_queue, deployment_limit) in
+        [(paused, None), (queue("old", Some(1)), None), (queue("old", None), Some(1))]
+    {
+        let deployments = vec![deployment("a", deployment_limit), deployment("b", None)];
+        let late = [late("old", "a", PAGE + 1), late("q", "b", 2)].concat();
+        let read = read_pool(just_ended(), vec![old_queue, queue("q", None)], deployments, late);
+        assert_eq!(read.await, moving(2));
+    }
 }
