@@ -5,6 +5,7 @@
 
 mod cluster;
 mod golden;
+mod pages;
 mod policies;
 mod prometheus;
 mod requests;
