@@ -123,7 +123,7 @@ class SqlScheduler:
         # Zero while the verdicts are checked, so that the set of unwell DAGs is constant.
         self.failure_share = 0.0
 
-    def seed(self, plans: list[Plan]) -> None:
+    def seed(self, plans: list[Plan], runs_per_dag: int) -> None:
         rows = ", ".join(
             f"('{plan.dag_id}', '{plan.kind}', {plan.period}, {plan.phase}, '{plan.condition}', "
             f"{IDLE_PERIODS.get(plan.condition, 0)})"
@@ -139,7 +139,7 @@ class SqlScheduler:
                     OR condition = 'failed_once' AND due + ({4 * HOUR} + period) * interval '1 s' > now()
                     OR age > 1 AND random() < {FAILURE_SHARE} THEN 'failed'
                 ELSE 'success' END AS state
-            FROM plan, generate_series(0, {RUNS_PER_DAG - 1}) AS age,
+            FROM plan, generate_series(0, {runs_per_dag - 1}) AS age,
                 LATERAL (SELECT next_due - (age + 1) * period * interval '1 s' AS due) AS run
         """
         self.lab.sql(f"""
@@ -368,18 +368,43 @@ def load_dags(lab: Lab, plans: list[Plan]) -> None:
     lab.kill_component("dag-processor")
 
 
+def copy_dags(lab: Lab, plans: list[Plan], factor: int) -> list[Plan]:
+    """Multiplies the loaded DAGs with SQL, which is faster than parsing more files. Returns all plans."""
+    for table in ("dag", "dag_version", "serialized_dag", "dag_schedule_asset_reference"):
+        lab.sql(f"""
+            INSERT INTO {table} SELECT copied.*
+            FROM {table} AS original, generate_series(1, {factor - 1}) AS copy, to_jsonb(original) AS fields,
+                -- A table ignores the keys for which it has no column.
+                jsonb_populate_record(NULL::{table},
+                    replace(fields::text, original.dag_id, original.dag_id || '_' || copy)::jsonb
+                    || jsonb_build_object(
+                        'id', md5((fields ->> 'id') || copy),
+                        'dag_version_id', md5((fields ->> 'dag_version_id') || copy)
+                    )
+                ) AS copied
+        """)
+    return plans + [
+        dataclasses.replace(plan, dag_id=f"{plan.dag_id}_{copy}")
+        for plan in plans
+        for copy in range(1, factor)
+    ]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3, help="how often to time the scan and the baseline")
     parser.add_argument("--minutes", type=float, default=10, help="how long to stay current; 0 skips it")
     parser.add_argument("--serve", action="store_true", help="measure nothing, and stay up until SIGTERM")
+    parser.add_argument("--fleet", type=int, default=1, help="multiply the 1,000 DAGs by this number")
+    parser.add_argument("--runs", type=int, default=RUNS_PER_DAG, help="past runs of each DAG; at least 31")
     arguments = parser.parse_args()
     plans = make_plans()
     results = []
     with open_lab("3.3") as lab:
         load_dags(lab, plans)
+        plans = copy_dags(lab, plans, arguments.fleet)
         scheduler = SqlScheduler(lab)
-        scheduler.seed(plans)
+        scheduler.seed(plans, arguments.runs)
         log(f"runs by state: {' '.join(lab.sql('SELECT state, count(*) FROM dag_run GROUP BY 1').split())}")
         with scheduler.running():
             if arguments.serve:
