@@ -11,19 +11,24 @@ import dataclasses
 import http.client
 import http.server
 import json
+import os
 import random
+import re
 import statistics
+import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import history
 import programs
 from airflow_lab import TIMEOUT_SECONDS, Dag, Lab, log, open_lab
-from rig import RigError
+from lab import free_port, listens
+from rig import RigError, stop_process
 
 MINUTE, HOUR, DAY, WEEK = 60, 3600, 86_400, 604_800
 RUNS_PER_DAG = 200
@@ -356,6 +361,80 @@ def measure_following(lab: Lab, minutes: float) -> bool:
     )
 
 
+def cpu_seconds(process_id: int) -> float:
+    fields = Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()
+    user_ticks, system_ticks = int(fields[11]), int(fields[12])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
+
+
+def peak_memory_mb(process_id: int) -> float:
+    """Returns 0 for a process that has exited. `getrusage` would count this script's memory too."""
+    found = re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process_id}/status").read_text())
+    return int(found[1]) * 1024 / 1e6 if found else 0
+
+
+@contextlib.contextmanager
+def start_quorate(*arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    command = [str(programs.QUORATE), *arguments]
+    with subprocess.Popen(command, env=programs.ENVIRONMENT, stdout=subprocess.PIPE) as process:
+        try:
+            yield process
+        finally:
+            stop_process(process)
+
+
+@contextlib.contextmanager
+def log_costs(work: str, process_id: int, requests: list[float]) -> Iterator[None]:
+    start, cpu_before, requests_before = time.monotonic(), cpu_seconds(process_id), len(requests)
+    yield
+    seconds, cpu = time.monotonic() - start, cpu_seconds(process_id) - cpu_before
+    log(f"{work}: {seconds:.0f} s, {cpu:.2f} s of CPU time, {len(requests) - requests_before} requests")
+
+
+def measure_scan_costs(lab: Lab) -> bool:
+    with (
+        counting_proxy(lab) as (url, requests),
+        start_quorate("scan", "--engine=airflow", "--output=jsonl", *lab.viewer_flags(url)) as scan,
+    ):
+        assert scan.stdout
+        memory_mb, last_line = 0.0, b""
+        with log_costs("scan", scan.pid, requests):
+            # The output is larger than a pipe's buffer, so the scan is still running at its first lines.
+            for line in scan.stdout:
+                memory_mb, last_line = max(memory_mb, peak_memory_mb(scan.pid)), line
+        log(f"scan: the peak RSS is {memory_mb:.0f} MB, and the summary is {last_line.decode().strip()}")
+        return check(scan.wait() == programs.EXIT_UNWELL, "the scan finds unwell DAGs")
+
+
+def measure_watch_costs(lab: Lab, minutes: float) -> bool:
+    port, state = free_port(), lab.directory / "watcher"
+
+    def get(path: str) -> bytes:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=MINUTE)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read()
+
+    flags = ["--engine=airflow", f"--http=127.0.0.1:{port}", f"--state-dir={state}"]
+    with (
+        counting_proxy(lab) as (url, requests),
+        start_quorate("watch", *flags, *lab.viewer_flags(url)) as watcher,
+    ):
+        with log_costs("watch, first read", watcher.pid, requests):
+            lab.wait_until(lambda: listens(port), "the watcher")
+            # The gauge appears when the first read has ended or failed.
+            while not (gauge := re.search(rb"^quorate_engine_up\S* (\d)", get("/metrics"), re.MULTILINE)):
+                time.sleep(1)
+        log(f"watch, first read: the peak RSS is {peak_memory_mb(watcher.pid):.0f} MB")
+        if not check(gauge[1] == b"1", "the watcher's first read succeeds"):
+            return False
+        with log_costs("watch, staying current", watcher.pid, requests):
+            time.sleep(minutes * MINUTE)
+        log(f"watch, staying current: the peak RSS is {peak_memory_mb(watcher.pid):.0f} MB")
+        sizes = {path: len(get(path)) for path in ("/metrics", "/")}
+        log(f"watch: sizes in bytes: {sizes | {'state': (state / 'pages').stat().st_size}}")
+    return True
+
+
 def load_dags(lab: Lab, plans: list[Plan]) -> None:
     loadable = [plan.dag() for plan in plans if plan.condition != "import_error"]
     for first in range(0, len(loadable), DAGS_PER_FILE):
@@ -397,6 +476,7 @@ def main() -> None:
     parser.add_argument("--serve", action="store_true", help="measure nothing, and stay up until SIGTERM")
     parser.add_argument("--fleet", type=int, default=1, help="multiply the 1,000 DAGs by this number")
     parser.add_argument("--runs", type=int, default=RUNS_PER_DAG, help="past runs of each DAG; at least 31")
+    parser.add_argument("--costs", action="store_true", help="only measure what `scan` and `watch` consume")
     arguments = parser.parse_args()
     plans = make_plans()
     results = []
@@ -412,10 +492,14 @@ def main() -> None:
                 with contextlib.suppress(KeyboardInterrupt):
                     lab.wait_until(lambda: False, "SIGTERM", float("inf"))
                 return
-            results.append(measure_scan(lab, plans, arguments.rounds))
+            if arguments.costs:
+                results.append(measure_scan_costs(lab))
+            else:
+                results.append(measure_scan(lab, plans, arguments.rounds))
             if arguments.minutes:
                 scheduler.failure_share = FAILURE_SHARE
-                results.append(measure_following(lab, arguments.minutes))
+                measure = measure_watch_costs if arguments.costs else measure_following
+                results.append(measure(lab, arguments.minutes))
     sys.exit(0 if all(results) else 1)
 
 
