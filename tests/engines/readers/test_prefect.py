@@ -396,7 +396,7 @@ class Pools(PrefectTest):
         self.sql(late, self.lab.ids[name])
 
     def test_only_runs_that_more_slots_would_start_are_a_backlog(self):
-        expected = {"plain": 5, "queue": 0, "deployment": 0, "higher": 5, "stale": 5}
+        expected = {"plain": 5, "queue": 0, "deployment": 0, "higher": 5, "stale": 5, "two": 5}
         for pool in expected:
             self.lab.create_pool(pool, 2)
         self.add_late_runs("plain", 5, work_pool_name="plain")
@@ -408,6 +408,8 @@ class Pools(PrefectTest):
         self.lab.call("POST", "work_pools/stale/queues", {"name": "old", "is_paused": True})
         self.add_late_runs("held", 210, work_pool_name="stale", work_queue_name="old")
         self.add_late_runs("stale", 5, work_pool_name="stale")
+        self.add_late_runs("first", 2, work_pool_name="two", concurrency_limit=2)
+        self.add_late_runs("second", 3, work_pool_name="two", concurrency_limit=1)
         for pool in expected:
             self.deploy(f"ended-{pool}", ["COMPLETED"] * 2, 1, schedules=[], work_pool_name=pool)
         # Each pool seems to have been full a moment ago, and to wait for its worker's next poll.

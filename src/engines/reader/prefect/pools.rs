@@ -52,9 +52,9 @@ impl PoolRun {
 }
 
 impl Queue {
-    fn holds_runs_back(&self) -> bool {
-        let has_no_worker = self.status.as_deref() == Some("NOT_READY");
-        self.is_paused || self.is_full() || has_no_worker
+    fn is_served(&self) -> bool {
+        let has_worker = self.status.as_deref() != Some("NOT_READY");
+        has_worker && !self.is_paused
     }
 
     fn is_full(&self) -> bool {

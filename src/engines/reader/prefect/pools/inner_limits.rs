@@ -1,13 +1,15 @@
 //! Finds the work queues and deployments whose late runs wait for a pool, and not for a limit of their own.
 //!
-//! Invariant: a queue or a deployment counts only if its limit is above its pool's. A free slot under a lower limit
-//! proves nothing, because a slot is also free from the end of a run until a worker next polls.
+//! Invariant: late runs count only if their own limits add up to more than their pool's. Otherwise a free slot under
+//! such a limit proves nothing, because a slot is also free from the end of a run until a worker next polls.
 
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{PrefectReader, Queue};
 use crate::RequestError;
+
+const UNLIMITED: u64 = u64::MAX;
 
 /// The queues and the deployments that would start a late run if their pool had another slot.
 #[derive(Default)]
@@ -20,6 +22,7 @@ pub(super) struct Startable {
 struct Deployment {
     id: String,
     work_pool_name: Option<String>,
+    work_queue_name: Option<String>,
     global_concurrency_limit: Option<DeploymentLimit>,
 }
 
@@ -42,14 +45,19 @@ impl PrefectReader {
             "sort": "CREATED_DESC",
         });
         let mut deployments: Vec<Deployment> = self.read_all("/deployments/filter", &filter).await?;
-        deployments.retain(|deployment| pools.iter().any(|pool| deployment.waits_for(pool)));
-        if deployments.is_empty() {
+        if deployments.iter().all(Deployment::is_full) {
             return Ok(Startable::default());
         }
         // This list has no filter on pools.
-        let mut queues: Vec<Queue> = self.read_all("/work_queues/filter", &json!({})).await?;
-        queues.retain(|queue| pools.iter().any(|pool| queue.waits_for(pool)));
-        Ok(Startable { queues, deployments })
+        let all_queues: Vec<Queue> = self.read_all("/work_queues/filter", &json!({})).await?;
+        let mut served: Vec<Queue> = all_queues.into_iter().filter(Queue::is_served).collect();
+        let limiting = Vec::from_iter(pools.iter().filter(|pool| pool.is_tightest(&served, &deployments)));
+        served.retain(|queue| {
+            let has_late_runs = |pool| deployments.iter().any(|late| late.is_in(pool, queue));
+            !queue.is_full() && limiting.iter().any(|pool| has_late_runs(pool))
+        });
+        deployments.retain(|deployment| !deployment.is_full());
+        Ok(Startable { queues: served, deployments })
     }
 }
 
@@ -69,21 +77,30 @@ impl Queue {
         self.work_pool_id.as_ref() == Some(&pool.id)
     }
 
-    fn waits_for(&self, pool: &Self) -> bool {
-        let has_capacity = self.concurrency_limit.is_none_or(|limit| exceeds_pool(limit, pool));
-        self.is_in(pool) && has_capacity && !self.holds_runs_back()
+    /// Returns whether the limits of the `late` deployments and of their queues allow more runs at once than this pool.
+    fn is_tightest(&self, queues: &[Self], late: &[Deployment]) -> bool {
+        let allowed_in = |queue: &Self| {
+            let its_deployments = late.iter().filter(|deployment| deployment.is_in(self, queue));
+            let by_deployments = its_deployments.map(Deployment::limit).fold(0, u64::saturating_add);
+            by_deployments.min(queue.concurrency_limit.unwrap_or(UNLIMITED))
+        };
+        let allowed = queues.iter().map(allowed_in).fold(0, u64::saturating_add);
+        allowed > self.concurrency_limit.unwrap_or(UNLIMITED)
     }
 }
 
 impl Deployment {
-    fn waits_for(&self, pool: &Queue) -> bool {
-        let has_capacity =
-            |own: &DeploymentLimit| exceeds_pool(own.limit, pool) && own.active_slots < own.limit;
-        self.work_pool_name.as_ref() == Some(&pool.name)
-            && self.global_concurrency_limit.as_ref().is_none_or(has_capacity)
+    fn is_in(&self, pool: &Queue, queue: &Queue) -> bool {
+        queue.is_in(pool)
+            && self.work_pool_name.as_ref() == Some(&pool.name)
+            && self.work_queue_name.as_deref().unwrap_or("default") == queue.name
     }
-}
 
-fn exceeds_pool(limit: u64, pool: &Queue) -> bool {
-    pool.concurrency_limit.is_some_and(|slots| limit > slots)
+    fn limit(&self) -> u64 {
+        self.global_concurrency_limit.as_ref().map_or(UNLIMITED, |own| own.limit)
+    }
+
+    fn is_full(&self) -> bool {
+        self.global_concurrency_limit.as_ref().is_some_and(|own| own.active_slots >= own.limit)
+    }
 }

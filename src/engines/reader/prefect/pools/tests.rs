@@ -33,9 +33,9 @@ fn queue(id: &str, limit: Option<u64>) -> Value {
     json!({"id": id, "name": id, "work_pool_id": "pool", "concurrency_limit": limit, "active_slots": 0})
 }
 
-fn deployment(id: &str, limit: Option<u64>) -> Value {
+fn deployment(id: &str, queue: &str, limit: Option<u64>) -> Value {
     let limit = limit.map(|limit| json!({"limit": limit, "active_slots": 0}));
-    json!({"id": id, "work_pool_name": "etl", "global_concurrency_limit": limit})
+    json!({"id": id, "work_pool_name": "etl", "work_queue_name": queue, "global_concurrency_limit": limit})
 }
 
 /// Returns `count` runs that have been late for five minutes.
@@ -57,7 +57,7 @@ fn moving(waiting: u64) -> Option<Backlog> {
 
 /// Reads a pool of three slots that has these runs, and one late run.
 async fn read_backlog(runs: Vec<Value>) -> Option<Backlog> {
-    read_pool(runs, vec![queue("q", None)], vec![deployment("a", None)], late("q", "a", 1)).await
+    read_pool(runs, vec![queue("q", None)], vec![deployment("a", "q", None)], late("q", "a", 1)).await
 }
 
 /// Reads a pool of three slots from a server whose pages have [`PAGE`] items.
@@ -129,8 +129,26 @@ async fn late_runs_are_a_backlog_only_if_their_own_limits_are_above_the_pools() 
     ] {
         let queues = vec![queue("q", queue_limit)];
         let read =
-            read_pool(just_ended(), queues, vec![deployment("a", deployment_limit)], late("q", "a", 2));
+            read_pool(just_ended(), queues, vec![deployment("a", "q", deployment_limit)], late("q", "a", 2));
         assert_eq!(read.await, backlog, "{queue_limit:?} {deployment_limit:?}");
+    }
+}
+
+#[tokio::test]
+async fn limits_below_the_pools_add_up() {
+    let none = Some(Backlog::default());
+    for (queue_limits, deployment_limits, backlog) in [
+        ([Some(2), Some(2)], [None, None], moving(3)),
+        ([None, None], [Some(2), Some(2)], moving(3)),
+        ([Some(2), None], [None, Some(1)], none),
+    ] {
+        // A queue without late runs adds nothing.
+        let queues = vec![queue("q", queue_limits[0]), queue("r", queue_limits[1]), queue("idle", None)];
+        let deployments =
+            vec![deployment("a", "q", deployment_limits[0]), deployment("b", "r", deployment_limits[1])];
+        let read =
+            read_pool(just_ended(), queues, deployments, [late("q", "a", 1), late("r", "b", 2)].concat());
+        assert_eq!(read.await, backlog, "{queue_limits:?} {deployment_limits:?}");
     }
 }
 
@@ -138,12 +156,19 @@ async fn late_runs_are_a_backlog_only_if_their_own_limits_are_above_the_pools() 
 async fn a_page_of_held_runs_hides_no_backlog() {
     let mut paused = queue("old", None);
     paused["is_paused"] = json!(true);
-    for (old_queue, deployment_limit) in
-        [(paused, None), (queue("old", Some(1)), None), (queue("old", None), Some(1))]
-    {
-        let deployments = vec![deployment("a", deployment_limit), deployment("b", None)];
+    let mut full_queue = queue("old", Some(2));
+    full_queue["active_slots"] = json!(2);
+    let mut full_deployment = deployment("a", "old", Some(2));
+    full_deployment["global_concurrency_limit"]["active_slots"] = json!(2);
+    // Under a full limit, the other queue needs only the rest of the pool.
+    for (old_queue, held, other_limit) in [
+        (paused, deployment("a", "old", None), None),
+        (full_queue, deployment("a", "old", None), Some(2)),
+        (queue("old", None), full_deployment, Some(2)),
+    ] {
+        let deployments = vec![held, deployment("b", "q", None)];
         let late = [late("old", "a", PAGE + 1), late("q", "b", 2)].concat();
-        let read = read_pool(just_ended(), vec![old_queue, queue("q", None)], deployments, late);
+        let read = read_pool(just_ended(), vec![old_queue, queue("q", other_limit)], deployments, late);
         assert_eq!(read.await, moving(2));
     }
 }
