@@ -57,7 +57,7 @@ pub(super) fn describe_agent_failure<'a>(
     let title = if cause.kind == Kind::NoAgent {
         "quorate's agent is not running, so changes are overdue"
     } else {
-        "quorate's agent cannot read from the engine, so changes are overdue"
+        "quorate's agent cannot read a target, so changes are overdue"
     };
     Message {
         // The page also ends if no change is needed any more, which does not show that the agent has recovered.
