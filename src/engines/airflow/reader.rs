@@ -5,6 +5,7 @@
 mod causes;
 mod dag;
 mod history;
+mod import_errors;
 mod logs;
 mod pools;
 mod schedule;
@@ -12,7 +13,12 @@ mod wire;
 
 pub(crate) use dag::find_next_due;
 
-use std::{num::NonZeroU16, time::Duration};
+use std::{
+    collections::BTreeMap,
+    num::NonZeroU16,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -27,7 +33,7 @@ use crate::{
     percent_encode_value,
     reader::{
         Changes, Definition, EngineType, History, Known, Listing, NewestRuns, Read, Reader, RunsByPipeline,
-        answer,
+        Time, answer,
     },
 };
 use quorate_pipelines::{Pipeline, Run, Runs};
@@ -41,6 +47,8 @@ const OPEN_STATES: &str = "state=queued&state=running";
 #[derive(Clone, Debug)]
 pub struct AirflowReader {
     api: AirflowApi,
+    /// The DAGs that were flagged with an import error that no longer exists, and when each was last parsed.
+    outdated_flags: Arc<Mutex<BTreeMap<String, Option<Time>>>>,
 }
 
 impl Reader for AirflowReader {
@@ -117,8 +125,8 @@ impl Reader for AirflowReader {
 
 impl AirflowReader {
     #[must_use]
-    pub const fn new(api: AirflowApi) -> Self {
-        Self { api }
+    pub fn new(api: AirflowApi) -> Self {
+        Self { api, outdated_flags: Arc::default() }
     }
 
     /// Returns the state of each component that this Airflow has.
@@ -148,15 +156,15 @@ impl AirflowReader {
 
     /// Lists the DAGs and the import errors. A failure to read the errors does not fail the listing.
     async fn list_dags(&self, now: UnixMillis) -> Result<Listing, RequestError> {
-        let dags_path = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
-        let dags = self.api.list(dags_path, |dag: &ListedDag| dag.dag_id.clone()).await?;
-        let errors_path = format!("{}/importErrors?order_by=import_error_id", self.base());
-        let errors = self
-            .api
-            .with_timeout(SIDE_QUERY_TIMEOUT)
-            .list(&errors_path, |error: &ImportError| error.import_error_id)
-            .await;
-        Ok(to_listing(dags.into_values().collect(), errors.map(|errors| errors.into_values().collect()), now))
+        let dags = self.api.list(self.dag_list(), |dag: &ListedDag| dag.dag_id.clone()).await?;
+        let mut dags = Vec::from_iter(dags.into_values());
+        let errors = self.list_import_errors().await;
+        self.clear_outdated_flags(&mut dags, errors.as_deref().ok());
+        Ok(to_listing(dags, errors, now))
+    }
+
+    const fn dag_list(&self) -> &'static str {
+        self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST)
     }
 
     async fn list_runs_of_all(&self, filter: String) -> Result<RunsByPipeline, RequestError> {

@@ -87,7 +87,7 @@ fn names_dag(error: &str, dag_id: &str) -> bool {
 }
 
 /// Returns the error of a DAG's file. `errors` is `None` if they could not be read.
-fn find_load_error(dag: &ListedDag, errors: Option<&[ImportError]>) -> Option<LoadError> {
+pub(super) fn find_load_error(dag: &ListedDag, errors: Option<&[ImportError]>) -> Option<LoadError> {
     if dag.has_import_errors != Some(true) {
         return None;
     }
