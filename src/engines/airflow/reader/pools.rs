@@ -17,6 +17,8 @@ use quorate_types::UnixMillis;
 
 /// The most full pools whose backlog is read. Each takes two requests.
 const MAX_BACKLOGS: usize = 16;
+/// The most further pages, for all pools together, that are read to get past the tasks of paused DAGs.
+const MAX_EXTRA_PAGES: usize = 12;
 /// The filter for tasks that have worked and then ended. `duration_gte` leaves out those that the scheduler ends at
 /// once, without a slot: empty tasks, and those that a branch skips.
 const ENDED_AFTER_WORK: &str = "state=success&state=failed&state=skipped&duration_gte=0.01";
@@ -40,6 +42,10 @@ struct WaitingTask {
 }
 
 impl ListedPool {
+    fn filter(&self) -> String {
+        format!("pool={}", percent_encode_value(&self.name))
+    }
+
     fn open_slots(&self) -> u64 {
         u64::try_from(self.slots).map_or(u64::MAX, |slots| slots.saturating_sub(self.occupied_slots))
     }
@@ -68,6 +74,7 @@ impl AirflowReader {
             (is_fixed, pool.open_slots(), std::cmp::Reverse(pool.scheduled_slots))
         });
         let mut backlogs_read = 0;
+        let mut extra_pages = MAX_EXTRA_PAGES;
         let mut pools = Vec::new();
         for pool in listed {
             let slots = u64::try_from(pool.slots).ok();
@@ -76,7 +83,7 @@ impl AirflowReader {
                 Some(Backlog::default())
             } else if backlogs_read < MAX_BACKLOGS {
                 backlogs_read += 1;
-                self.read_backlog(&pool, &can_run, now).await?
+                self.read_backlog(&pool, &can_run, &mut extra_pages, now).await?
             } else {
                 None
             };
@@ -91,12 +98,12 @@ impl AirflowReader {
         &self,
         pool: &ListedPool,
         can_run: impl Fn(&str) -> bool,
+        extra_pages: &mut usize,
         now: UnixMillis,
     ) -> Result<Option<Backlog>, RequestError> {
-        let in_pool = format!("pool={}", percent_encode_value(&pool.name));
-        let list = format!("{}?{in_pool}&state=scheduled", self.all_tasks_path());
-        let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, 0))).await?;
-        let unpaused = Vec::from_iter(page.entries.iter().filter(|task| can_run(&task.dag_id)));
+        let Some(unpaused) = self.find_unpaused_tasks(pool, can_run, extra_pages).await? else {
+            return Ok(None);
+        };
         // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
         // One that does not fit counts even at that limit. Otherwise a pool that has grown to the limit would show no
         // backlog, shrink while its slots are in use, and grow again.
@@ -104,16 +111,41 @@ impl AirflowReader {
             Vec::from_iter(unpaused.iter().filter(|task| task.pool_slots > pool.open_slots()));
         let waiting = blocked_by_pool.len() as u64;
         if waiting == 0 {
-            // If the tasks of paused DAGs fill the whole page, others may be waiting on later pages.
-            let is_crowded_out = unpaused.is_empty() && page.entries.len() < page.total_entries;
-            return Ok(if is_crowded_out { None } else { Some(Backlog::default()) });
+            return Ok(Some(Backlog::default()));
         }
         // The backlog is moving if one of the pool's tasks has ended recently, while these were waiting.
         let oldest_wait =
             blocked_by_pool.iter().filter_map(|task| task.scheduled_when).map(|time| time.0).min();
         let since = query_time(Backlog::moving_since(oldest_wait, now));
-        let ended = format!("{in_pool}&{ENDED_AFTER_WORK}&end_date_gte={since}");
+        let ended = format!("{}&{ENDED_AFTER_WORK}&end_date_gte={since}", pool.filter());
         Ok(Some(Backlog { waiting, is_moving: self.has_tasks(&ended).await? }))
+    }
+
+    /// Returns the scheduled tasks of unpaused DAGs from the first page that has any, because Airflow cannot filter
+    /// by that. Each page after the first uses up one of `extra_pages`. Returns `None` if those run out.
+    async fn find_unpaused_tasks(
+        &self,
+        pool: &ListedPool,
+        can_run: impl Fn(&str) -> bool,
+        extra_pages: &mut usize,
+    ) -> Result<Option<Vec<WaitingTask>>, RequestError> {
+        let list = format!("{}?{}&state=scheduled", self.all_tasks_path(), pool.filter());
+        let mut offset = 0;
+        loop {
+            let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, offset))).await?;
+            offset += page.entries.len();
+            let is_last_page = page.entries.is_empty() || offset >= page.total_entries;
+            let unpaused = Vec::from_iter(page.entries.into_iter().filter(|task| can_run(&task.dag_id)));
+            // With a free slot, only a task that needs several could be blocked. That does not justify more requests
+            // at every poll for as long as a DAG stays paused.
+            if !unpaused.is_empty() || is_last_page || pool.open_slots() > 0 {
+                return Ok(Some(unpaused));
+            }
+            if *extra_pages == 0 {
+                return Ok(None);
+            }
+            *extra_pages -= 1;
+        }
     }
 }
 
@@ -163,6 +195,41 @@ mod tests {
             let backlog = read_backlog(slots, tasks(1, "success")).await;
             assert_eq!(backlog.waiting, 3, "{slots} slots");
             assert!(backlog.is_moving, "{slots} slots");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_tasks_of_a_paused_dag_hide_a_backlog_only_in_a_full_pool_and_beyond_the_extra_pages() {
+        // The pool has 4 slots. The columns are its used slots, the tasks of a paused DAG, and those behind them.
+        let rows = [
+            (0, 5_000, 0, Some(0)),
+            (3, 5_000, 0, Some(0)),
+            (4, 110, 0, Some(0)),
+            (4, 1_024, 3, Some(3)),
+            (4, 5_000, 3, None),
+        ];
+        for (used, paused, unpaused, waiting) in rows {
+            let frozen = vec![json!({"dag_id": "paused", "pool_slots": 1}); paused];
+            let scheduled = [frozen, tasks(unpaused, "scheduled")].concat();
+            let pool =
+                json!({"name": "db", "slots": 4, "occupied_slots": used, "scheduled_slots": scheduled.len()});
+            let list_tasks = async move |RawQuery(query): RawQuery| {
+                let offset =
+                    query.unwrap().split_once("offset=").map_or(0, |(_, offset)| offset.parse().unwrap());
+                let page = Vec::from_iter(scheduled.iter().skip(offset).take(100));
+                Json(json!({"task_instances": page, "total_entries": scheduled.len()}))
+            };
+            let airflow = Router::new()
+                .route("/api/v2/pools", get(Json(json!({"pools": [pool], "total_entries": 1}))))
+                .route("/api/v2/dags/{dag}/dagRuns/~/taskInstances", get(list_tasks));
+            let reader =
+                AirflowReader::new(AirflowApi::new(serve(airflow).await, Login::Anonymous, LIMITS.timeout));
+            let pools = reader.list_pools(|dag| dag != "paused", UnixMillis::ZERO).await.unwrap();
+            assert_eq!(
+                pools[0].backlog.map(|backlog| backlog.waiting),
+                waiting,
+                "{used} used, {paused} paused"
+            );
         }
     }
 
