@@ -12,6 +12,7 @@ mod schedule;
 mod wire;
 
 pub(crate) use dag::find_next_due;
+pub use wire::is_automatic_run;
 
 use std::{
     collections::BTreeMap,

@@ -11,13 +11,12 @@ use serde_json::json;
 use super::period::{TaskFailurePeriod, format_time_just_after};
 use crate::actuator::ActuatorError;
 use quorate_engines::{
-    airflow::{AirflowApi, Page},
+    airflow::{AirflowApi, Page, reader::is_automatic_run},
     percent_encode_value,
     reader::Time,
 };
 use quorate_types::{UnixMillis, Utc};
 
-const AUTOMATIC_RUN_TYPES: [&str; 3] = ["scheduled", "asset_triggered", "operator_triggered"];
 /// The most runs of one period to look through. A DAG that runs every minute has fewer in a week.
 const MAX_RUNS: usize = 12_000;
 /// The most tasks of one run whose earlier tries are read. Each takes a request.
@@ -32,6 +31,7 @@ struct RunPage {
 struct DagRun {
     dag_run_id: String,
     run_type: String,
+    triggered_by: Option<String>,
     state: String,
     queued_at: Option<Time>,
 }
@@ -121,13 +121,19 @@ fn run_path(dag: &str, run: &str) -> String {
 /// Returns the automatic runs that were cleared after the period, and the failed ones for which this list shows no clear.
 /// `runs` must be sorted by the time at which they were due.
 fn select_candidates(runs: &[DagRun], period: TaskFailurePeriod) -> Vec<&DagRun> {
-    let runs = Vec::from_iter(runs.iter().filter(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str())));
+    let is_automatic =
+        |run: &&DagRun| is_automatic_run(&run.dag_run_id, &run.run_type, run.triggered_by.as_deref());
+    let runs = Vec::from_iter(runs.iter().filter(is_automatic));
     // Only failures before the last success are rerun. A later one shows that the DAG is broken again.
     let Some(last_success_index) = runs.iter().rposition(|run| run.state == "success") else {
         return Vec::new();
     };
     let mut candidates = Vec::new();
     for (index, run) in runs[..last_success_index].iter().enumerate() {
+        // A scheduled run that a backfill has repeated is still automatic, but it has had its rerun.
+        if run.run_type == "backfill" {
+            continue;
+        }
         let is_gap = run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]);
         if is_gap || was_queued_after(run, period.until) {
             candidates.push(*run);
@@ -221,6 +227,31 @@ mod tests {
         for (case, tries, is_rerun) in rows {
             let to_rerun = list_runs_to_rerun(&serve_gap(tries).await, "etl", period, 2).await.unwrap();
             assert_eq!(to_rerun == ["gap"], is_rerun, "{case}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_run_that_another_dag_triggered_is_rerun_but_no_manual_run_or_backfill() {
+        let rows = [
+            ("scheduled__1", "scheduled", "timetable", true),
+            ("asset_triggered__1", "asset_triggered", "asset", true),
+            ("operator_triggered__1", "operator_triggered", "operator", true),
+            ("manual__1", "manual", "operator", true),
+            ("manual__1", "manual", "ui", false),
+            ("scheduled__1", "manual", "rest_api", false),
+            ("backfill__1", "backfill", "backfill", false),
+            ("scheduled__1", "backfill", "backfill", false),
+            ("manual__1", "backfill", "operator", false),
+        ];
+        let period = TaskFailurePeriod { after: UnixMillis::ZERO, until: UnixMillis::new(30) };
+        for (id, run_type, triggered_by, is_rerun) in rows {
+            let runs = vec![
+                json!({"dag_run_id": id, "run_type": run_type, "triggered_by": triggered_by, "state": "failed"}),
+                json!({"dag_run_id": "later", "run_type": "scheduled", "state": "success"}),
+            ];
+            let api = serve_runs(runs, id, &[1]).await;
+            let to_rerun = list_runs_to_rerun(&api, "etl", period, 2).await.unwrap();
+            assert_eq!(to_rerun == [id], is_rerun, "{id} of type {run_type} by {triggered_by}");
         }
     }
 

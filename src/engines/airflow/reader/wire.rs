@@ -124,16 +124,7 @@ impl DagRun {
     }
 
     pub(super) fn trigger(&self) -> Trigger {
-        match (self.run_type.as_deref(), self.triggered_by.as_deref()) {
-            (Some("scheduled"), _) => Trigger::Schedule,
-            // A backfill that repeats a scheduled run changes its type, but not its ID. It still counts as
-            // scheduled.
-            (Some("backfill"), _) if self.dag_run_id.starts_with("scheduled__") => Trigger::Schedule,
-            (Some("asset_triggered" | "dataset_triggered"), _) => Trigger::Event,
-            // Early versions of Airflow 3 call a run that a task has started manual.
-            (Some("operator_triggered"), _) | (Some("manual"), Some("operator")) => Trigger::Pipeline,
-            _ => Trigger::Manual,
-        }
+        classify_run(&self.dag_run_id, self.run_type.as_deref(), self.triggered_by.as_deref())
     }
 
     pub(super) fn has_succeeded(&self) -> bool {
@@ -169,6 +160,25 @@ impl DagRun {
             _ => RunState::Open,
         };
         Run { id: self.dag_run_id.clone(), trigger: self.trigger(), due, queued, state }
+    }
+}
+
+/// Returns whether a schedule, an event or another DAG has started the run with these fields of Airflow's API.
+#[must_use]
+pub fn is_automatic_run(run_id: &str, run_type: &str, triggered_by: Option<&str>) -> bool {
+    classify_run(run_id, Some(run_type), triggered_by) != Trigger::Manual
+}
+
+fn classify_run(run_id: &str, run_type: Option<&str>, triggered_by: Option<&str>) -> Trigger {
+    match (run_type, triggered_by) {
+        (Some("scheduled"), _) => Trigger::Schedule,
+        // A backfill that repeats a scheduled run changes its type, but not its ID. It still counts as
+        // scheduled.
+        (Some("backfill"), _) if run_id.starts_with("scheduled__") => Trigger::Schedule,
+        (Some("asset_triggered" | "dataset_triggered"), _) => Trigger::Event,
+        // Early versions of Airflow 3 call a run that a task has started manual.
+        (Some("operator_triggered"), _) | (Some("manual"), Some("operator")) => Trigger::Pipeline,
+        _ => Trigger::Manual,
     }
 }
 
