@@ -36,6 +36,8 @@ pub(super) struct DagsterReader {
     connection: Connection,
     /// The first failed tick of each pipeline whose schedule or sensor fails.
     failing_since: Mutex<BTreeMap<String, ticks::FailureStart>>,
+    /// The size at which each pool first held back the runs that are queued for it. Dagster keeps no earlier sizes.
+    limiting_sizes: Mutex<BTreeMap<String, u64>>,
 }
 
 /// The names that identify a pipeline. Its ID joins them with slashes, which only a location's name can contain.
@@ -137,7 +139,11 @@ impl Reader for DagsterReader {
 
 impl DagsterReader {
     pub(super) const fn new(connection: Connection) -> Self {
-        Self { connection, failing_since: Mutex::new(BTreeMap::new()) }
+        Self {
+            connection,
+            failing_since: Mutex::new(BTreeMap::new()),
+            limiting_sizes: Mutex::new(BTreeMap::new()),
+        }
     }
 
     async fn query<T: DeserializeOwned>(&self, query: &str, variables: Value) -> Result<T, RequestError> {

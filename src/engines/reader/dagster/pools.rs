@@ -2,6 +2,8 @@
 //!
 //! Invariant: it takes one request, and a second only while work waits.
 
+use std::{collections::BTreeMap, sync::PoisonError};
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,7 +19,7 @@ use quorate_types::{Millis, UnixMillis};
 const LOAD_QUERY: &str = "{
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
   running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { status rootConcurrencyKeys allPools tags { key value } } } }
-  instance { poolConfig { poolGranularity } runQueueConfig { tagConcurrencyLimitsYaml } }
+  instance { poolConfig { poolGranularity } runQueueConfig { maxConcurrentRuns tagConcurrencyLimitsYaml } }
   limits: instance { concurrencyLimits { concurrencyKey limit activeSlotCount assignedStepRunIds pendingSteps { enqueuedTimestamp assignedTimestamp } } }
 }";
 const ENDED_QUERY: &str = "query ($since: Float!) {
@@ -66,13 +68,18 @@ impl DagsterReader {
         let mut loads = Vec::new();
         // The pools that need the second query, by index, each with the time after which a run must have ended.
         let mut undecided = Vec::new();
+        let earlier_sizes = self.limiting_sizes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut sizes = BTreeMap::new();
         for (index, pool) in limits.concurrency_limits.iter().enumerate() {
-            let (load, moving_since) = pool.load(&queue, now);
+            let mut limiting_size = earlier_sizes.get(&pool.concurrency_key).copied();
+            let (load, moving_since) = pool.load(&queue, &mut limiting_size, now);
+            sizes.extend(limiting_size.map(|size| (pool.concurrency_key.clone(), size)));
             if load.backlog.is_some_and(|backlog| backlog.waiting > 0 && !backlog.is_moving) {
                 undecided.push((index, moving_since));
             }
             loads.push(load);
         }
+        *self.limiting_sizes.lock().unwrap_or_else(PoisonError::into_inner) = sizes;
         let Some(earliest) = undecided.iter().map(|(_, since)| *since).min() else { return Ok(loads) };
 
         let ended: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
@@ -88,7 +95,13 @@ impl DagsterReader {
 
 impl Pool {
     /// Returns the pool's load, and the time after which there must be progress for its backlog to count as moving.
-    fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, UnixMillis) {
+    /// It updates `limiting_size`, the size at which the pool first held back the runs that are queued for it.
+    fn load(
+        &self,
+        queue: &Value,
+        limiting_size: &mut Option<u64>,
+        now: UnixMillis,
+    ) -> (PoolLoad, UnixMillis) {
         let name = json!(self.concurrency_key);
         let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
         let used_slots = if limits_runs(queue) {
@@ -100,10 +113,23 @@ impl Pool {
         };
         let waiting_steps = self.pending_steps.iter().filter(|step| step.assigned_timestamp.is_none());
         let mut backlog = Backlog::default();
-        if self.limit.is_some_and(|limit| used_slots >= limit) {
-            // More slots do not help a run that a tag limit holds back.
-            let startable = TagLimits::new(queue).count_startable(queue, own_runs("queued"));
-            backlog.waiting = waiting_steps.clone().count() as u64 + startable;
+        let is_full = self.limit.is_some_and(|limit| used_slots >= limit);
+        if is_full {
+            backlog.waiting = waiting_steps.clone().count() as u64;
+        }
+        // More slots do not help a run that a tag limit or `max_concurrent_runs` holds back.
+        let startable = TagLimits::new(queue).count_startable(queue, own_runs("queued"));
+        if startable == 0 {
+            *limiting_size = None;
+        } else if is_at_run_limit(queue) {
+            // A pool can reach that limit by growing. Its backlog then still counts while it uses the added slots, or
+            // it would shrink and grow in turns.
+            if limiting_size.is_some_and(|size| used_slots > size && self.limit > Some(size)) {
+                backlog.waiting += startable;
+            }
+        } else if is_full {
+            backlog.waiting += startable;
+            *limiting_size = limiting_size.or(self.limit);
         }
 
         let step_waits = waiting_steps.map(|step| step.enqueued_timestamp);
@@ -140,6 +166,54 @@ impl Step {
     }
 }
 
+/// Returns whether `max_concurrent_runs` runs are in progress. It is -1 if there is no limit.
+fn is_at_run_limit(queue: &Value) -> bool {
+    let limit = queue["instance"]["runQueueConfig"]["maxConcurrentRuns"].as_u64();
+    limit.is_some_and(|limit| runs(queue, "running").count() as u64 >= limit)
+}
+
 fn runs<'a>(data: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     data[list]["results"].as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Pool, UnixMillis, json};
+
+    /// Checks successive reads of one pool. Each has the pool's size, its runs in progress, other runs in progress,
+    /// its queued runs, and the expected backlog.
+    fn check_backlogs(max_runs: i64, reads: &[(u64, usize, usize, usize, u64)]) {
+        let mut limiting_size = None;
+        for read @ &(size, own, other, queued, expected) in reads {
+            let runs_of = |pool: &str, count| vec![json!({ "rootConcurrencyKeys": [pool] }); count];
+            let running = [runs_of("etl", own), runs_of("other", other)].concat();
+            let queue = json!({
+                "queued": { "results": runs_of("etl", queued) },
+                "running": { "results": running },
+                "instance": { "runQueueConfig": { "maxConcurrentRuns": max_runs } },
+            });
+            let pool = Pool {
+                concurrency_key: "etl".to_owned(),
+                limit: Some(size),
+                active_slot_count: own as u64,
+                assigned_step_run_ids: Vec::new(),
+                pending_steps: Vec::new(),
+            };
+            let (load, _) = pool.load(&queue, &mut limiting_size, UnixMillis::ZERO);
+            assert_eq!(load.backlog.map(|backlog| backlog.waiting), Some(expected), "{read:?}");
+        }
+    }
+
+    #[test]
+    fn runs_behind_the_limit_of_all_runs_are_no_backlog() {
+        check_backlogs(10, &[(2, 2, 8, 5, 0), (2, 2, 7, 5, 5), (2, 2, 8, 5, 0)]);
+        check_backlogs(-1, &[(2, 2, 8, 5, 5)]);
+    }
+
+    #[test]
+    fn a_pool_that_has_grown_into_the_limit_of_all_runs_keeps_its_backlog_while_it_uses_added_slots() {
+        let grown = [(2, 2, 6, 5, 5), (4, 4, 6, 5, 5), (4, 4, 5, 5, 5), (4, 3, 7, 5, 5)];
+        check_backlogs(10, &[&grown[..], &[(4, 2, 8, 5, 0), (2, 3, 7, 5, 0)]].concat());
+        check_backlogs(10, &[&grown[..], &[(4, 4, 6, 0, 0), (4, 4, 6, 5, 0)]].concat());
+    }
 }
