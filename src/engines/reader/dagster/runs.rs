@@ -24,6 +24,8 @@ use quorate_types::UnixMillis;
 const PAGE_SIZE: usize = 100;
 /// How many pages of a run's log are searched for its failure. Each is a request that delays the verdict.
 const MAX_LOG_PAGES: usize = 10;
+/// How many further pages of a job's successes are searched for a repair. Dagster cannot select manual runs.
+const MAX_REPAIR_PAGES: usize = 10;
 const RUN_FIELDS: &str =
     "runId rootRunId jobName status creationTime startTime endTime updateTime tags { key value }
     origin: repositoryOrigin { repository: repositoryName location: repositoryLocationName }";
@@ -118,9 +120,7 @@ impl DagsterReader {
         // A manual run can repair the pipeline, except in the job of all assets, where it may have other
         // assets.
         if names.job != ALL_ASSETS_JOB {
-            let of_job = json!({ "pipelineName": names.job, "tags": [repository_tag(names)] });
-            let newest = self.list_attempts(&of_job, None);
-            attempts.extend(newest.await?.into_iter().filter(|attempt| attempt.trigger_name().is_none()));
+            attempts.extend(self.read_manual_attempts(pipeline, &history.runs).await?);
         }
         let first_attempts = self.read_missing_first_attempts(&attempts).await?;
         attempts.extend(first_attempts);
@@ -129,6 +129,34 @@ impl DagsterReader {
             pages.read_tick_times(attempts.len()).await?;
         }
         Ok(History { runs: pages.to_runs(&attempts), ..history })
+    }
+
+    /// Reads the manual attempts among the newest of a pipeline's job. If the pipeline owes a failure, it also reads
+    /// the manual successes since the newest success in `runs`, because other runs of the job can displace a repair.
+    async fn read_manual_attempts(
+        &self,
+        pipeline: &Definition,
+        runs: &Runs,
+    ) -> Result<Vec<Attempt>, RequestError> {
+        let names = Names::of(pipeline);
+        let mut filter = json!({ "pipelineName": names.job, "tags": [repository_tag(names)] });
+        let mut attempts = self.list_attempts(&filter, None).await?;
+        let mut owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+        if pipeline.has_failing_trigger() || owed.any(|run| run.state != RunState::Open) {
+            let last_success = runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+            filter["statuses"] = json!(["SUCCESS"]);
+            for pages in 1..=MAX_REPAIR_PAGES {
+                // Only a full page can have a successor.
+                let Some(oldest) = attempts.get(pages * PAGE_SIZE - 1) else { break };
+                if oldest.created() <= last_success {
+                    break;
+                }
+                let page = self.list_attempts(&filter, Some(&oldest.run_id)).await?;
+                attempts.extend(page);
+            }
+        }
+        attempts.retain(|attempt| attempt.trigger_name().is_none());
+        Ok(attempts)
     }
 
     /// Reads the first attempts that the retries among `attempts` refer to, but that are not among them. A retry
@@ -395,11 +423,39 @@ mod tests {
 
     use axum::{Json, Router};
 
-    use super::{Cause, DagsterReader, Value, json};
+    use super::{Cause, DagsterReader, Definition, PAGE_SIZE, SENSOR_TAG, Value, json};
     use crate::{
         connection::{Connection, Login, StoredCredentials, Transport},
         testing::{LIMITS, serve},
     };
+
+    async fn connect(dagster: Router) -> DagsterReader {
+        let transport = Transport::new(serve(dagster).await, LIMITS);
+        let credentials = Arc::new(StoredCredentials::new(Login::Anonymous, None));
+        DagsterReader::new(Connection::new(transport, credentials))
+    }
+
+    #[tokio::test]
+    async fn a_repair_is_found_behind_the_runs_of_another_sensor() {
+        let dagster = Router::new().fallback(async |Json(request): Json<Value>| {
+            let attempt = |id: &str, status: &str, time: u64, sensor: Option<&str>| {
+                let tags = Vec::from_iter(sensor.map(|name| json!({ "key": SENSOR_TAG, "value": name })));
+                json!({ "runId": id, "jobName": "job", "status": status, "creationTime": time, "tags": tags })
+            };
+            let variables = &request["variables"];
+            let results = if variables["filter"]["tags"][0]["key"] == SENSOR_TAG {
+                vec![attempt("failure", "FAILURE", 1, Some("own"))]
+            } else if variables["cursor"].is_null() {
+                vec![attempt("other", "SUCCESS", 3, Some("other")); PAGE_SIZE]
+            } else {
+                vec![attempt("repair", "SUCCESS", 2, None)]
+            };
+            Json(json!({ "data": { "runs": { "results": results } } }))
+        });
+        let pipeline = Definition { id: "location/repository/job/own".to_owned(), ..Definition::default() };
+        let history = connect(dagster).await.read_runs(&pipeline, None).await.expect("the server responds");
+        assert_eq!(Vec::from_iter(history.runs.iter().map(|run| run.id.as_str())), ["failure", "repair"]);
+    }
 
     #[tokio::test]
     async fn a_failure_is_found_after_the_first_page_of_the_log() {
@@ -409,9 +465,7 @@ mod tests {
             let log = json!({ "events": [event], "cursor": "second", "hasMore": !is_second_page });
             Json(json!({ "data": { "runs": { "results": [] }, "run": { "status": "FAILURE", "log": log } } }))
         });
-        let transport = Transport::new(serve(dagster).await, LIMITS);
-        let credentials = Arc::new(StoredCredentials::new(Login::Anonymous, None));
-        let reader = DagsterReader::new(Connection::new(transport, credentials));
+        let reader = connect(dagster).await;
         let cause = reader.explain_run("run").await.expect("the server responds");
         assert_eq!(cause, Some(Cause::Reported { summary: "step load failed".to_owned(), error: None }));
     }
