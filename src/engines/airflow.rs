@@ -188,6 +188,11 @@ impl AirflowApi {
         for _ in 0..MAX_PAGES {
             let Page { entries, total_entries: total } =
                 self.read(&Request::get(page_path(list, offset))).await?;
+            // The first page shows the server's page size, and so whether the list can be read to its end.
+            let limit = entries.len() * MAX_PAGES;
+            if previous_total.is_none() && !entries.is_empty() && total > limit {
+                return Err(RequestError::TooManyEntries { count: total, limit });
+            }
             let total_before = previous_total.replace(total).unwrap_or(total);
             let deleted = total_before.saturating_sub(total);
             if deleted > 0 {

@@ -201,6 +201,7 @@ fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs
         | RequestError::OldAirflow { .. }
         | RequestError::ListChanged
         | RequestError::TooManyPages(_)
+        | RequestError::TooManyEntries { .. }
         | RequestError::TooManyManualRuns(_)
         | RequestError::UnknownSchedule(_)
         | RequestError::RunsDeleted => return Failure::operation_error(error),

@@ -133,3 +133,12 @@ fn only_a_version_that_is_known_to_be_older_counts_as_older() {
         assert!(!is_before_3_3(version), "{version}");
     }
 }
+
+#[tokio::test]
+async fn a_list_that_exceeds_the_page_limit_is_refused_at_its_first_page() {
+    let page = json!({ "dags": Vec::from_iter(0..50), "total_entries": 50_001 });
+    let api =
+        AirflowApi::new(serve(Router::new().fallback(Json(page))).await, Login::Anonymous, LIMITS.timeout);
+    let error = api.list(DAG_LIST, |dag: &u32| *dag).await.expect_err("it needs 1,001 pages");
+    assert_eq!(error.to_string(), "the engine's list has 50001 entries, but quorate reads at most 50000");
+}

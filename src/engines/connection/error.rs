@@ -40,6 +40,8 @@ pub enum RequestError {
     ListChanged,
     #[error("the engine's list of resources does not end after {0} pages")]
     TooManyPages(usize),
+    #[error("the engine's list has {count} entries, but quorate reads at most {limit}")]
+    TooManyEntries { count: usize, limit: usize },
     #[error("its newest {0} runs are all manual, so its scheduled runs were not found")]
     TooManyManualRuns(usize),
     #[error("its schedule `{0}` cannot be evaluated; check it, and that this machine knows its time zone")]
@@ -108,6 +110,7 @@ impl RequestError {
             | Self::OldAirflow { .. }
             | Self::ListChanged
             | Self::TooManyPages(_)
+            | Self::TooManyEntries { .. }
             | Self::TooManyManualRuns(_)
             | Self::UnknownSchedule(_)
             | Self::RunsDeleted => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },

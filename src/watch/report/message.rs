@@ -277,6 +277,9 @@ impl EngineMessages<'_> {
             Some(RequestError::Http(HttpError::Untrusted { .. })) => {
                 format!("Check {}'s certificate, and the CA that quorate is given for it.", self.product())
             }
+            Some(RequestError::TooManyEntries { .. }) => {
+                format!("Give quorate a login that may read fewer {}s.", self.noun())
+            }
             // An unexpected body, a 4xx status or a redirect suggests that something other than the API
             // answered.
             Some(RequestError::Malformed { .. }) => wrong_url(),
