@@ -15,13 +15,22 @@ const STRIP_RUNS: usize = 20;
 impl Report<'_> {
     #[must_use]
     pub fn to_html(&self) -> Markup {
-        let others = self.pipelines.iter().filter(|pipeline| pipeline.status >= Status::Well);
+        self.to_capped_html(usize::MAX)
+    }
+
+    /// Renders every pipeline that pages or warns, and others until there are `limit` in all.
+    pub(crate) fn to_capped_html(&self, limit: usize) -> Markup {
+        // The pipelines are sorted worst first.
+        let shown = self.pipelines.iter().take(limit.max(self.summary.page + self.summary.warning));
+        let omitted = self.pipelines.len() - shown.len();
+        let unwell = shown.clone().filter(|pipeline| pipeline.status < Status::Well);
+        let others = shown.filter(|pipeline| pipeline.status >= Status::Well);
         html! {
             p.notice.(tone(self.summary.status).class()) { (self.summary) }
             @for problem in &self.engine_problems {
                 p.notice.(tone(problem.status).class()) { (problem.summary) }
             }
-            @for pipeline in self.unwell() { (self.problem_card(pipeline)) }
+            @for pipeline in unwell { (self.problem_card(pipeline)) }
             (self.past_card())
             @if others.clone().next().is_some() {
                 section.card {
@@ -29,6 +38,12 @@ impl Report<'_> {
                     (table(&["Pipeline", "State", "Recent runs", "Schedule", "Owner"], &html! {
                         @for pipeline in others { (self.row(pipeline)) }
                     }))
+                }
+            }
+            @if omitted > 0 {
+                p.notice.quiet {
+                    "This list omits " (format_count(omitted, "pipeline")) " without a page or a warning. "
+                    code { "quorate why NAME" } " shows any pipeline."
                 }
             }
             @if let Some(note) = self.summary.describe_vanished() { p.notice.quiet.sentence { (note) } }

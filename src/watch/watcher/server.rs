@@ -32,6 +32,9 @@ use quorate_paging::Labels;
 use quorate_runtime::config_file::suggestion_suffix;
 use quorate_types::Millis;
 
+/// The most pipelines of one engine on the page, unless more have a problem. Each takes 4 KB at every reload.
+const MAX_LISTED_PIPELINES: usize = 500;
+
 struct Refusal(StatusCode, String);
 
 #[derive(Deserialize)]
@@ -64,7 +67,7 @@ async fn serve_page(State(shared): State<Arc<SharedState>>) -> Html<String> {
         (shared.status().to_html())
         @for engine in &engines {
             @if engines.len() > 1 { h2 { (engine.name) " at " (engine.memory.url) } }
-            @if let Some(fleet) = &engine.fleet { (Report::new(fleet, None).to_html()) }
+            @if let Some(fleet) = &engine.fleet { (Report::new(fleet, None).to_capped_html(MAX_LISTED_PIPELINES)) }
         }
     };
     Html(quorate_html::live_page("Pipelines", POLL_INTERVAL.as_secs(), &content))
