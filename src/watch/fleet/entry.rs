@@ -122,9 +122,12 @@ impl Entry {
     ) -> Self {
         self.record_pause_change(self.definition.is_paused, definition.is_paused, previous, now);
         definition.record_schedule_change(&self.definition, now);
-        // A pause that ended before the oldest run no longer affects the verdict.
+        // A pause that ended before the oldest run no longer affects the verdict. Without a verdict, older runs
+        // may be unread.
         let oldest_run = self.records.runs.iter().next().map(|run| run.due);
-        if let Some(oldest_run) = oldest_run {
+        if let Some(oldest_run) = oldest_run
+            && self.verdict().is_some()
+        {
             self.records.pauses.retain(|pause| pause.during.end.is_none_or(|end| end >= oldest_run));
         }
         (self.settings, self.invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, fmt::Write as _, fs, sync::Arc, time::Dura
 
 use serde_json::{Value, json};
 
-use super::{Fleet, FleetMemory, ReadError};
+use super::{Entry, Fleet, FleetMemory, ReadError};
 use crate::{
     EngineName, gauges::list_gauges, incidents::Incidents, report::EngineMessages, resumes::Resumes,
 };
@@ -120,6 +120,20 @@ fn a_pause_and_an_outage_stop_the_clock_across_restarts() {
     // The watcher itself was down from the first failed read.
     unobserved.end_outage(at(NOW + 200));
     assert_eq!(status(&unobserved, &hung(false), NOW + 204), Status::Page);
+}
+
+#[test]
+fn a_remembered_pause_is_kept_while_the_history_is_unread() {
+    let hung = |is_paused| [dag("etl", &json!({"is_paused": is_paused}), "ssssr", NOW)];
+    let paused = read(&FleetMemory::default(), &hung(true), NOW + 6);
+    let resumed = read(&paused.memory, &hung(false), NOW + 200);
+    let definition = &resumed.entries["etl"].definition;
+    let now = at(NOW + 245);
+    let mut unread = resumed.memory.recall(Entry::new(definition.clone(), &[], now), now, now);
+    // A list of changes has shown only a run that is newer than the pause.
+    let newer = read(&FleetMemory::default(), &[dag("etl", &json!({}), "r", NOW + 240)], NOW + 245);
+    unread.records.runs = newer.entries["etl"].records.runs.clone();
+    assert_eq!(unread.with_listing(definition.clone(), &[], now, now).records.pauses.len(), 1);
 }
 
 #[test]
