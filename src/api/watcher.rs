@@ -16,6 +16,8 @@ pub const URL_FILE: &str = "address.url";
 pub struct ServedRemedies {
     /// The remedies that have done something, or have their symptom.
     pub remedies: Vec<Remedy>,
+    /// The agreed time of the state that they describe. It stands still while the replica has no quorum.
+    pub as_of: Option<UnixMillis>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ pub(crate) use read_error::ReadError;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use self::gather::gather;
+use self::gather::{Deadline, gather};
 use quorate_engines::{
     RequestError,
     facts::{Blocker, Component, LoadError, Unscheduled},
@@ -37,6 +37,12 @@ use quorate_types::{Millis, UnixMillis};
 const SCHEDULER_CHECK_INTERVAL: Millis = Millis::from_secs(4);
 /// The time after a run was due for which the scheduler may be busy with the runs of other pipelines.
 const SCHEDULER_LAG: Millis = Millis::from_secs(60);
+/// How long a watcher's first read screens pipelines, and how long it then reads histories. Both must fit into the
+/// watcher's timeout for a read, together with the listing and the wait for the scheduler.
+const FIRST_READ_STAGE_TIME: Duration = Duration::from_secs(3 * 60);
+/// The most pipelines for which a watcher starts with every history. Airflow's time for one history grows with the
+/// fleet, from 0.07 s at 1,000 DAGs to 0.26 s at 10,000.
+const MAX_UNSCREENED_PIPELINES: usize = 1_000;
 
 #[derive(Clone, Debug)]
 pub struct Fleet {
@@ -99,7 +105,7 @@ impl Fleet {
 
     /// Reads all pipelines of an engine (its fleet) and judges them. `memory` has what an earlier run
     /// remembered, and `depth` selects how much history is read. Fails only if the pipelines cannot be
-    /// listed.
+    /// listed. A watcher's time is limited, so it may leave pipelines unread for later polls.
     pub(crate) async fn resume(
         reader: Arc<dyn Reader>,
         overrides: Vec<Override>,
@@ -131,10 +137,14 @@ impl Fleet {
                 fleet.entries.entry(id).and_modify(|entry| entry.records.runs = runs.into());
             }
         }
+        let stage_deadline = || {
+            if purpose == Purpose::Watch { Deadline::after(FIRST_READ_STAGE_TIME) } else { Deadline::Never }
+        };
+        let is_large_watch = purpose == Purpose::Watch && fleet.entries.len() > MAX_UNSCREENED_PIPELINES;
         // Screening clears healthy pipelines from a bulk read of their newest runs, which saves reading their
         // histories. It needs all open runs, however old.
-        if depth == Depth::Problems && fleet.knows_open_runs {
-            fleet.screen(progress).await;
+        if (depth == Depth::Problems || is_large_watch) && fleet.knows_open_runs {
+            fleet.screen(stage_deadline(), progress).await;
         }
         let unread = fleet.entries.values().filter(|entry| entry.needs_history());
         let mut ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
@@ -145,7 +155,7 @@ impl Fleet {
             ids = fleet.read_within_quota(ids, quota.get().into()).await;
         }
         let since = if let Depth::Since(since) = depth { Some(since) } else { None };
-        fleet.read_histories(ids, since, progress).await;
+        fleet.read_histories(ids, since, stage_deadline(), progress).await;
         Ok(fleet)
     }
 
@@ -238,20 +248,25 @@ impl Fleet {
         }
     }
 
-    /// Reads and judges each of these pipelines. Those that got worse only because a due run does not exist
-    /// yet are read again, until the scheduler has had time to create it.
+    /// Reads and judges these pipelines, the most urgent first. Those that are not reached by `deadline` stay as
+    /// they are. Those that got worse only because a due run does not exist yet are read again, until the
+    /// scheduler has had time to create it. That ignores the deadline, because their verdicts could page falsely.
     async fn read_histories(
         &mut self,
         mut ids: Vec<String>,
         since: Option<UnixMillis>,
+        deadline: Deadline,
         progress: &dyn Fn(Progress),
     ) {
-        // Those with an overdue run come first, so that the scheduler's time passes while the others are read.
-        let is_overdue =
-            |id: &String| self.entries[id].definition.next_run().is_some_and(|due| due <= self.listed_at);
-        ids.sort_by_key(|id| !is_overdue(id));
+        ids.sort_by_cached_key(|id| {
+            let entry = &self.entries[id];
+            let (urgency, read_at) = entry.rank_for_reading(&self.memory.outages, self.listed_at);
+            // An overdue run comes early, so that the scheduler's time passes while the others are read.
+            let is_overdue = entry.definition.next_run().is_some_and(|due| due <= self.listed_at);
+            (urgency, !is_overdue, read_at)
+        });
         let status_before = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
-        self.read_each(&ids, since, progress).await;
+        self.read_each(&ids, since, deadline, progress).await;
         self.await_scheduler(ids, &status_before, since, progress).await;
     }
 
@@ -287,13 +302,19 @@ impl Fleet {
             let next_read_at = last_read_at.plus(SCHEDULER_CHECK_INTERVAL);
             let wait = next_read_at.since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
-            self.read_each(&ids, since, progress).await;
+            self.read_each(&ids, since, Deadline::Never, progress).await;
         }
     }
 
-    /// Reads the histories of these pipelines concurrently, and marks those that fail as unreadable.
-    async fn read_each(&mut self, ids: &[String], since: Option<UnixMillis>, progress: &dyn Fn(Progress)) {
-        let reads = ids.iter().map(|id| self.read_history(self.entries[id].clone(), since));
+    /// Reads the histories of these pipelines concurrently until `deadline`, and marks those that fail as unreadable.
+    async fn read_each(
+        &mut self,
+        ids: &[String],
+        since: Option<UnixMillis>,
+        deadline: Deadline,
+        progress: &dyn Fn(Progress),
+    ) {
+        let reads = deadline.limit(ids.iter().map(|id| self.read_history(self.entries[id].clone(), since)));
         let results =
             gather(reads, |done| progress(Progress { stage: Stage::Histories, done, total: ids.len() }))
                 .await;

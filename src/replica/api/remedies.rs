@@ -17,6 +17,9 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
 }
 
 async fn get_remedies(sources: OnCallSources) -> Result<Json<ServedRemedies>, ApiError> {
-    let remedies = sources.read_cycle(|cycle, recorder| recorder.remedies(cycle)).await?;
-    Ok(Json(ServedRemedies { remedies }))
+    let served = sources.read_cycle(|cycle, recorder| ServedRemedies {
+        remedies: recorder.remedies(cycle),
+        as_of: cycle.state().now(),
+    });
+    Ok(Json(served.await?))
 }

@@ -3,7 +3,8 @@
 //! Invariant: once the engine has stopped answering, the remaining reads fail without being sent.
 
 use futures_util::{StreamExt as _, stream};
-use std::cell::RefCell;
+use std::{cell::RefCell, iter, time::Duration};
+use tokio::time::Instant;
 
 use super::read_error::ReadError;
 use quorate_engines::RequestError;
@@ -12,6 +13,28 @@ use quorate_engines::RequestError;
 const CONCURRENCY: usize = 4;
 /// The number of reads in a row that get no answer, after which the others are not tried. Each may take a minute.
 const MAX_UNANSWERED_READS: usize = 2 * CONCURRENCY;
+
+/// The time after which no further read starts. The reads in flight still finish.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Deadline {
+    Never,
+    At(Instant),
+}
+
+impl Deadline {
+    pub(super) fn after(duration: Duration) -> Self {
+        Self::At(Instant::now() + duration)
+    }
+
+    /// Yields `reads` until the deadline. [`gather`] takes each one only when it can start, so it then returns
+    /// the results of a prefix.
+    pub(super) fn limit<T>(self, mut reads: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+        iter::from_fn(move || match self {
+            Self::At(deadline) if Instant::now() >= deadline => None,
+            Self::At(_) | Self::Never => reads.next(),
+        })
+    }
+}
 
 /// Runs a few reads at a time, and returns their results in order. `on_done` receives
 /// the number of finished reads.

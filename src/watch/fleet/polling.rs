@@ -3,9 +3,9 @@
 //! A list of changes cannot show a deleted run, so every history is read again now and then. Invariant: those routine
 //! reads take a bounded part of a poll, so they cannot delay a new problem for long.
 
-use std::num::NonZeroU16;
+use std::{num::NonZeroU16, time::Duration};
 
-use super::{Entry, Fleet, entry::Knowledge, read_error::ReadError};
+use super::{Deadline, Entry, Fleet, entry::Knowledge, read_error::ReadError};
 use quorate_engines::{
     RequestError,
     reader::{Changes, Known},
@@ -18,6 +18,8 @@ use quorate_types::{Millis, UnixMillis};
 const CHANGE_OVERLAP: Millis = Millis::from_secs(60);
 /// The most routine reads in one poll. With a poll every 30 s, they cover 2,400 pipelines an hour.
 const MAX_ROUTINE_READS: usize = 20;
+/// How long one poll starts reads of histories. Pages and gauges are published only when the poll ends.
+const HISTORY_TIME: Duration = Duration::from_secs(30);
 
 /// The part of a minute's quota that allows one history in each poll. There are two polls, and each has other requests.
 const QUOTA_PER_READ: u16 = 4;
@@ -48,7 +50,7 @@ impl Fleet {
         }
         let replay_since = None;
         let ignore_progress = |_| ();
-        self.read_histories(ids, replay_since, &ignore_progress).await;
+        self.read_histories(ids, replay_since, Deadline::after(HISTORY_TIME), &ignore_progress).await;
         Ok(())
     }
 

@@ -1,14 +1,17 @@
 //! Takes what a replica says about the plans for a fleet's pipelines, and decides who has made each pause.
 //!
 //! Invariants: a pause that was once known to be quorate's stays so until it ends, whatever the replica says later.
-//! A pause of unknown origin neither starts nor ends a page.
+//! A pause is a person's only by an answer that is dated after the watcher saw that pause. A pause of unknown origin
+//! neither starts nor ends a page.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Entry, Fleet};
+use super::{Deadline, Entry, Fleet};
 use crate::config::EngineName;
+use quorate_api::watcher::ServedRemedies;
 use quorate_explain::{remedies::Remedy, text::escape_line};
 use quorate_pipelines::{Pipeline, Status};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
 /// How much earlier than the watcher the replica may date the same pause. Their clocks differ, a write can be slow,
@@ -26,29 +29,37 @@ enum PauseOrigin {
 
 impl Fleet {
     /// Records in each entry what the replica's policies have done about it, including which pauses are
-    /// quorate's. Fetch `remedies` after listing the pipelines, so that they cover every listed pause. They are
-    /// `None` if the replica has not answered.
+    /// quorate's. `served` is `None` if the replica has not answered. `pauses_seen` keeps, from one call to the next,
+    /// when each paused pipeline was first seen paused.
     ///
     /// Returns the IDs of the pipelines whose verdict would be a page if their pause turned out to be quorate's.
     pub(crate) async fn apply_remedies(
         &mut self,
         engine: &EngineName,
-        remedies: Option<&[Remedy]>,
+        served: Option<&ServedRemedies>,
+        pauses_seen: &mut BTreeMap<String, UnixMillis>,
     ) -> BTreeSet<String> {
         let engine = engine.to_string();
         let mut by_pipeline = BTreeMap::<&str, Vec<&Remedy>>::new();
-        for remedy in remedies.into_iter().flatten().filter(|remedy| remedy.applies_to(&engine)) {
+        let remedies = served.into_iter().flat_map(|served| &served.remedies);
+        for remedy in remedies.filter(|remedy| remedy.applies_to(&engine)) {
             by_pipeline.entry(&remedy.pipeline).or_default().push(remedy);
         }
+        pauses_seen.retain(|id, _| self.entries.get(id).is_some_and(|entry| entry.definition.is_paused));
         let mut changed = Vec::new();
         let mut undecided = BTreeSet::new();
         for (id, entry) in &mut self.entries {
             let its_remedies = by_pipeline.get(&*entry.definition.labels.name).map_or(&[][..], Vec::as_slice);
-            let answer = remedies.is_some().then_some(its_remedies);
-            if let Some(answer) = answer {
-                record_progress(entry, answer);
+            if served.is_some() {
+                record_progress(entry, its_remedies);
             }
-            match pause_origin(&entry.records, answer) {
+            if !entry.definition.is_paused {
+                continue;
+            }
+            // A plan is logged before its pause, so any state from after `seen_at` has that plan.
+            let seen_at = *pauses_seen.entry(id.clone()).or_insert_with(wall_clock);
+            let covers_pause = served.and_then(|served| served.as_of).is_some_and(|as_of| as_of >= seen_at);
+            match pause_origin(&entry.records, its_remedies, covers_pause) {
                 Some(PauseOrigin::Quorate) => {
                     if attribute_pause_to_quorate(&mut entry.records) {
                         changed.push(id.clone());
@@ -62,7 +73,7 @@ impl Fleet {
             }
         }
         // A pause by quorate pages, and a verdict may get worse only after a full read.
-        self.read_each(&changed, None, &|_| ()).await;
+        self.read_each(&changed, None, Deadline::Never, &|_| ()).await;
         undecided
     }
 }
@@ -75,13 +86,13 @@ fn record_progress(entry: &mut Entry, remedies: &[&Remedy]) {
     entry.paused_target = remedies.iter().find_map(|remedy| remedy.other_target.clone());
 }
 
-/// Returns who has made the pipeline's current pause, by the replica's answer. Returns `None` if it is not paused.
-fn pause_origin(records: &Pipeline, answer: Option<&[&Remedy]>) -> Option<PauseOrigin> {
+/// Returns who has made the pipeline's current pause, or `None` if it is not paused. `covers_pause` is whether
+/// the replica has answered with `remedies` from a state that is newer than the pause.
+fn pause_origin(records: &Pipeline, remedies: &[&Remedy], covers_pause: bool) -> Option<PauseOrigin> {
     let pause = records.pauses.iter().find(|pause| pause.during.end.is_none())?;
     if pause.is_by_quorate {
         return Some(PauseOrigin::Quorate);
     }
-    let Some(remedies) = answer else { return Some(PauseOrigin::Unknown) };
     // An agent can be down, or miss a resume. A time before the pipeline was last seen running is therefore
     // about an earlier pause, or about a plan that was never applied.
     let last_resume = records.pauses.iter().filter_map(|pause| pause.during.end).max().unwrap_or_default();
@@ -89,7 +100,7 @@ fn pause_origin(records: &Pipeline, answer: Option<&[&Remedy]>) -> Option<PauseO
     let is_current = |time: Option<UnixMillis>| time.is_some_and(|time| time > seen_running);
     Some(if remedies.iter().any(|remedy| is_current(remedy.paused_at)) {
         PauseOrigin::Quorate
-    } else if remedies.iter().any(|remedy| is_current(remedy.may_pause_until)) {
+    } else if !covers_pause || remedies.iter().any(|remedy| is_current(remedy.may_pause_until)) {
         PauseOrigin::Unknown
     } else {
         PauseOrigin::Other
@@ -145,8 +156,8 @@ mod tests {
         for (pauses, remedy, expected) in rows {
             let records = Pipeline { pauses, ..Pipeline::default() };
             let remedies = Vec::from_iter(&remedy);
-            let answer = remedy.is_some().then_some(remedies.as_slice());
-            assert_eq!(pause_origin(&records, answer), expected, "{:?}, {remedy:?}", records.pauses);
+            let origin = pause_origin(&records, &remedies, remedy.is_some());
+            assert_eq!(origin, expected, "{:?}, {remedy:?}", records.pauses);
         }
     }
 }

@@ -2,7 +2,11 @@
 //!
 //! Invariant: a pipeline that this cannot clear stays unread, so a failed or crowded request costs only time.
 
-use super::{Fleet, Progress, Stage, entry::Coverage, gather::gather};
+use super::{
+    Fleet, Progress, Stage,
+    entry::Coverage,
+    gather::{Deadline, gather},
+};
 use quorate_engines::reader::NewestRuns;
 use quorate_pipelines::Run;
 use quorate_runtime::clock::wall_clock;
@@ -16,8 +20,8 @@ const DECISIVE_RUNS: usize = 10;
 
 impl Fleet {
     /// Reads the newest runs of many pipelines in each request, and accepts those that are clearly well. The
-    /// others stay unread, so their histories are read later.
-    pub(super) async fn screen(&mut self, progress: &dyn Fn(Progress)) {
+    /// others stay unread, as do those that are not reached by `deadline`, so their histories are read later.
+    pub(super) async fn screen(&mut self, deadline: Deadline, progress: &dyn Fn(Progress)) {
         let mut undecided = self.unread_by_frequency();
         let total = undecided.len();
         // Each round retries the undecided pipelines in smaller groups.
@@ -30,7 +34,7 @@ impl Fleet {
                 let done = (decided_earlier + groups * size).min(total);
                 progress(Progress { stage: Stage::NewestRuns, done, total });
             };
-            let pages = gather(reads, on_done).await;
+            let pages = gather(deadline.limit(reads), on_done).await;
             let mut crowded_out = Vec::new();
             for (group, page) in ids.chunks(size).zip(pages) {
                 // After a failed request, the group's histories are read one by one instead.

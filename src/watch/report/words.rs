@@ -15,7 +15,9 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
     if let Knowledge::Unreadable { error, .. } = &entry.knowledge {
         return Some(format!("its runs could not be read: {error}"));
     }
-    let verdict = entry.verdict()?;
+    let Some(verdict) = entry.verdict() else {
+        return Some("its runs have not been read yet".to_owned());
+    };
     if verdict.status == Status::Unknown {
         return Some("it has never run, and the engine does not say since when it exists".to_owned());
     }

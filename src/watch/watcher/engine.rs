@@ -3,9 +3,16 @@
 //! Invariant: every read ends, and its result is either the engine's pipelines or the reason why there are none.
 
 #[cfg(test)]
+mod large_fleet_tests;
+#[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, num::NonZeroU16, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     LOG_TARGET, ReplicaAddress,
@@ -33,7 +40,7 @@ use quorate_types::UnixMillis;
 /// The most requests in a minute after the first read. It is reached only when many pipelines break at once, because each
 /// is then read by itself.
 const MAX_REQUESTS_PER_MINUTE: NonZeroU16 = NonZeroU16::new(240).expect("not zero");
-/// The longest read. It is enough for 2,000 pipelines that break together.
+/// The longest read. The histories have shorter deadlines of their own, after which they wait for the next poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long the pools may delay a page.
 const POOLS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,6 +55,8 @@ pub(super) struct EngineReader {
     has_awaited_retry: bool,
     /// The keys of the open pages whose pipelines are paused, if the latest read could not tell by whom.
     held_pages: BTreeSet<String>,
+    /// When this process first saw the current pause of each pipeline, by ID.
+    pauses_seen: BTreeMap<String, UnixMillis>,
 }
 
 impl EngineReader {
@@ -67,6 +76,7 @@ impl EngineReader {
             current,
             has_awaited_retry: false,
             held_pages: BTreeSet::new(),
+            pauses_seen: BTreeMap::new(),
         }
     }
 
@@ -135,11 +145,11 @@ impl EngineReader {
         let mut fault = None;
         if let Some(replica) = replica {
             let answer = replica.fetch_remedies().await;
-            let undecided = fleet.apply_remedies(name, answer.as_deref().ok()).await;
+            let undecided = fleet.apply_remedies(name, answer.as_ref().ok(), &mut self.pauses_seen).await;
             let keys = undecided.iter().map(|id| name.pipeline_key(id));
             self.held_pages = keys.filter(|key| memory.incidents.is_paging(key)).collect();
             match answer {
-                Ok(remedies) => memory.resumes.record(name, fleet, &remedies, wall_clock()),
+                Ok(served) => memory.resumes.record(name, fleet, &served.remedies, wall_clock()),
                 // Ignore a failure in the first read: the replica starts with the watcher, and takes longer.
                 Err(_) if matches!(latest, LatestRead::None) => return Endings::new(),
                 Err(error) => {

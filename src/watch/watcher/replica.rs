@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use quorate_api::{routes, watcher::ServedRemedies};
-use quorate_explain::remedies::Remedy;
 use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits, split_login};
 
 const LIMITS: ResponseLimits =
@@ -29,11 +28,11 @@ pub(super) enum RemedyError {
 }
 
 impl ReplicaAddress {
-    pub(super) async fn fetch_remedies(&self) -> Result<Vec<Remedy>, RemedyError> {
+    pub(super) async fn fetch_remedies(&self) -> Result<ServedRemedies, RemedyError> {
         let url = format!("{}{}", self.url.trim_end_matches('/'), routes::REMEDIES);
         let response = self.client.get(&url, LIMITS).await?;
         match serde_json::from_slice(&response.body) {
-            Ok(ServedRemedies { remedies }) => Ok(remedies),
+            Ok(served) => Ok(served),
             Err(_) => {
                 let (public_url, _login) = split_login(&url);
                 Err(RemedyError::Unexpected { url: public_url.into_owned(), status: response.status })

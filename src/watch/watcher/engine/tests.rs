@@ -20,7 +20,7 @@ use quorate_paging::Ending;
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 use quorate_types::{Millis, Utc};
 
-async fn serve(router: Router) -> String {
+pub(super) async fn serve(router: Router) -> String {
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let url = format!("http://{}", socket.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(socket, router).into_future());
@@ -55,7 +55,7 @@ async fn start_replica(response: Value) -> ReplicaAddress {
     ReplicaAddress { client: HttpClient::new(), url }
 }
 
-fn start_watcher(url: &str, memory: EngineMemory) -> EngineReader {
+pub(super) fn start_watcher(url: &str, memory: EngineMemory) -> EngineReader {
     let access = EngineAccess {
         url: url.to_owned(),
         user: None,
@@ -86,11 +86,20 @@ async fn a_pause_ends_a_page_only_once_it_cannot_be_quorates() {
     let possible = Remedy { may_pause_until: Some(wall_clock()), ..etl.clone() };
     let confirmed = Remedy { paused_at: Some(wall_clock()), ..etl };
     let mut watcher = restart();
-    for response in [json!("starting"), json!({"remedies": [possible]})] {
+    let before_pause = wall_clock().minus(Millis::from_secs(1));
+    let later = wall_clock().plus(Millis::from_secs(3_600));
+    for response in [
+        json!("starting"),
+        json!({"remedies": []}),
+        json!({"remedies": [], "as_of": before_pause}),
+        json!({"remedies": [possible], "as_of": later}),
+    ] {
         assert_eq!(watcher.read(Some(&start_replica(response).await)).await, Endings::new());
     }
     let mut by_quorate = start_watcher(&url, watcher.current.memory.clone());
-    assert_eq!(watcher.read(Some(&start_replica(json!({"remedies": []})).await)).await, ended);
+    // Agreed time lags, so it is compared with the first read that saw the pause, and not with the newest.
+    let replica = start_replica(json!({"remedies": [], "as_of": wall_clock()})).await;
+    assert_eq!(watcher.read(Some(&replica)).await, ended);
 
     let replica = start_replica(json!({"remedies": [confirmed]})).await;
     assert_eq!(by_quorate.read(Some(&replica)).await, Endings::new());
