@@ -137,6 +137,7 @@ watch:
   config: ""
   # The volume holds the open incidents and silences.
   storage: {size: 1Gi, className: ""}
+  # The watcher needs about 60 MB for every 1,000 pipelines. Raise the limit above 6,000.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi}
