@@ -143,7 +143,8 @@ fn list_pauses(state: &ReplicatedState) -> Vec<Remedy> {
             ..Remedy::default()
         })
     };
-    genesis.present_targets().filter_map(describe).collect()
+    // A target can be removed before the watcher has read about its pause.
+    genesis.targets.iter().enumerate().filter_map(describe).collect()
 }
 
 /// Returns the name of the DAG that a target switches: its label `dag_id`, or else the part of its ID after

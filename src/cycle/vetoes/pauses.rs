@@ -1,6 +1,6 @@
 //! Who has paused each target, and when people have resumed it. A replica serves both to its watcher.
 //!
-//! Invariant: the pauses of calendars and of operators' proposals are deliberate, and are never reported.
+//! Invariant: the pauses of calendars and of operators' proposals are deliberate, and are never confirmed.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,11 @@ use super::{
     conditions::last_applied_plan,
     limits::{has_capped_pause, is_capped_plan, pause_ended_by_person},
 };
-use quorate_documents::{genesis::Template, plan::DesiredState};
+use quorate_documents::{
+    genesis::Template,
+    plan::{DesiredState, Plan, PlanReason},
+    policy::TargetKind,
+};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::{Millis, UnixMillis};
 
@@ -21,34 +25,71 @@ const MAX_RECEIPT_DELAY: Millis = Millis::from_secs(60);
 pub struct AutomaticPause {
     /// The latest time at which it can have started.
     pub latest_start: UnixMillis,
-    /// Whether a receipt confirms it. Otherwise it may never have been made.
+    /// Whether a receipt confirms it. Otherwise it may never have been made, or be deliberate.
     pub is_confirmed: bool,
 }
 
-/// Returns the automatic pause that the target at `index` has, or may have. With `None`, no pause is known to be
-/// automatic, and no receipt is expected to change that.
+/// Returns the automatic pause that the target at `index` has, or may have. A plan to pause it counts until the state
+/// shows that the plan was deliberate or had no effect. That includes the plan of a removed target or policy.
 #[doc(hidden)]
 #[must_use]
 pub fn automatic_pause(state: &ReplicatedState, index: usize) -> Option<AutomaticPause> {
-    let view = state.target_view(index)?;
-    let now = state.now()?;
-    let reported_at = if view.state.is_some() { view.observed_at() } else { now };
-    let newest_plan = state.newest_plan(&state.genesis().targets[index].id).map(|plan| plan.document());
-    let pause_plan = newest_plan.filter(|plan| plan.desired == DesiredState::Paused {});
+    let pause_plan = newest_plan(state, index).filter(|plan| plan.desired == DesiredState::Paused {});
     if has_capped_pause(state, index) {
-        // An outage of the engine moves the time of the report forward, but no agent applies an expired plan.
-        let latest_start = pause_plan.map_or(reported_at, |plan| plan.expires_at.min(reported_at));
+        let latest_start = applied_by(state, index, pause_plan);
         return Some(AutomaticPause { latest_start, is_confirmed: true });
     }
-    let plan = pause_plan.filter(|plan| is_capped_plan(state, plan))?;
-    // A withdrawal does not rule a plan out, because its agent may have died after the write. Only the agent's
-    // report of the pause does.
-    let may_get_receipt =
-        state.plan_without_receipt(index).is_some() && now.since(reported_at) < MAX_RECEIPT_DELAY;
-    if view.state == Some(DesiredState::Paused {}) && !may_get_receipt {
+    let plan = pause_plan.filter(|plan| !is_deliberate(state, plan))?;
+    let latest_start = if state.paused_by(index).is_some() {
+        // The policy is gone, and it may have been a calendar's.
+        applied_by(state, index, pause_plan)
+    } else if had_no_effect(state, index) {
         return None;
+    } else {
+        plan.expires_at
+    };
+    Some(AutomaticPause { latest_start, is_confirmed: false })
+}
+
+/// Returns the newest plan of the target at `index`. A removed target keeps it until another target takes its index.
+fn newest_plan(state: &ReplicatedState, index: usize) -> Option<&Plan> {
+    let target = state.genesis().targets.get(index)?;
+    let plan = if target.kind == TargetKind::Removed {
+        state.newest_plans().find(|plan| plan.document().target == target.id)
+    } else {
+        state.newest_plan(&target.id)
+    };
+    Some(plan?.document())
+}
+
+/// Returns whether the plan is known to be from a calendar or from an operator's proposal.
+fn is_deliberate(state: &ReplicatedState, plan: &Plan) -> bool {
+    let has_known_author = plan.reason == PlanReason::Proposal || state.policy_of_plan(plan).is_some();
+    has_known_author && !is_capped_plan(state, plan)
+}
+
+/// Returns the time by which a plan had paused the target, or zero if that is too long ago to be recorded. The time of
+/// the agent's report cannot replace it, because an outage or a return to a pattern moves that forward.
+fn applied_by(state: &ReplicatedState, index: usize, pause_plan: Option<&Plan>) -> UnixMillis {
+    // FOLD-S11: a plan keeps the time at which it was logged if it is applied within two windows.
+    let max_delay = state.genesis().parameters.window.times(2);
+    let applied_at = state.target(index).and_then(last_applied_plan).map(|at| at.plus(max_delay));
+    applied_at.or(pause_plan.map(|plan| plan.expires_at)).unwrap_or(UnixMillis::ZERO)
+}
+
+/// Returns whether an agent has found the target paused, and the newest plan cannot be the cause. A withdrawal does not
+/// show that, because the agent may have died after the write.
+fn had_no_effect(state: &ReplicatedState, index: usize) -> bool {
+    let (Some(view), Some(now)) = (state.target_view(index), state.now()) else { return false };
+    if view.state != Some(DesiredState::Paused {}) || state.has_pause_of_unknown_origin(index) {
+        return false;
     }
-    Some(AutomaticPause { latest_start: plan.expires_at, is_confirmed: false })
+    if state.plan_without_receipt(index).is_some() {
+        now.since(view.observed_at()) >= MAX_RECEIPT_DELAY
+    } else {
+        // An engine can commit a write after its request has failed, and after the plan has expired.
+        view.restraints.unapplied == 0
+    }
 }
 
 /// Returns the time of the latest recent resume that concerns each target, by index. That is a person's resume of

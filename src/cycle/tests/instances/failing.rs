@@ -4,7 +4,7 @@ use super::{
     DagFleetFixture, NO_PLANS, genesis,
     observed::{PAUSED, RUNNING, dag_target_id, expected_pause_plan},
 };
-use crate::{AutomaticPause, automatic_pause, list_resumes};
+use crate::{automatic_pause, list_resumes};
 use quorate_documents::{
     plan::DesiredState,
     receipt::{ReceiptOutcome, Refusal},
@@ -85,17 +85,45 @@ fn an_automatic_pause_is_confirmed_from_its_receipt_until_a_person_changes_the_t
 }
 
 #[test]
-fn a_later_outage_of_the_engine_does_not_date_a_pause_after_its_plan() {
+fn a_later_outage_of_the_engine_does_not_move_the_date_of_a_pause() {
     let mut fleet = with_unanswered_pause();
-    let plan = fleet.newest_plan("a");
-    fleet.commit_receipt(&plan, ReceiptOutcome::Applied {});
-    while fleet.now() <= plan.expires_at {
-        fleet.run_idle_windows(10);
-    }
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+    fleet.run_idle_windows(3);
+    let before_outage = fleet.now();
+    fleet.run_idle_windows(6);
     fleet.report_dag_state("a", TargetReadResult::Unreadable);
     fleet.report_dag_state("a", PAUSED);
-    let expected = AutomaticPause { latest_start: plan.expires_at, is_confirmed: true };
-    assert_eq!(automatic_pause(fleet.state(), 0), Some(expected));
+    let pause = automatic_pause(fleet.state(), 0).expect("it is paused");
+    assert!(pause.is_confirmed && pause.latest_start <= before_outage, "{pause:?}");
+}
+
+#[test]
+fn a_pause_that_follows_a_failed_request_stays_possible_even_after_the_plan_has_expired() {
+    for is_expired in [false, true] {
+        let mut fleet = with_unanswered_pause();
+        let plan = fleet.newest_plan("a");
+        fleet.commit_receipt(&plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
+        // The success prevents another plan.
+        fleet.run_window_with_runs("success", &[("a", 1)]);
+        while is_expired && fleet.now() <= plan.expires_at {
+            fleet.run_idle_windows(10);
+        }
+        fleet.report_dag_state("a", PAUSED);
+        fleet.run_idle_windows(20);
+        assert_eq!(is_pause_confirmed(&fleet), Some(false), "{is_expired}");
+    }
+}
+
+#[test]
+fn a_pause_is_no_persons_after_its_target_or_its_policy_is_removed() {
+    let without_a = FLEET.replace(r#""airflow/dag/*" }"#, r#""airflow/dag/*", except = ["airflow/dag/a"] }"#);
+    for changed in [genesis(FLEET, "b"), genesis(&without_a, "a b")] {
+        let mut fleet = with_unanswered_pause();
+        fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+        fleet.sign_policy_change(&[0, 1, 2], &changed);
+        fleet.run_idle_windows(1);
+        assert_eq!(is_pause_confirmed(&fleet), Some(false));
+    }
 }
 
 #[test]
