@@ -6,6 +6,7 @@ use crate::{
         Link, Obstacle,
         StepState::{Blocked, Quiet, Waiting},
     },
+    remedies::{is_remedy, only_shrinks},
     text::{format_elapsed, format_time},
 };
 use quorate_documents::policy::{Policy, PolicyAction};
@@ -101,6 +102,12 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
         | Hold::Rejected { .. }
         | Hold::CalendarUnknown { .. } => Verdict::Unanswered,
     }
+}
+
+/// Returns whether `why` means that a person has turned a remedy off, by setting a size outside its target's limits.
+/// The watcher pages if the backlog delays a pipeline. A remedy that shrinks still reports a pool above its `max`.
+pub(crate) fn turns_off(why: &Hold, policy: &Policy) -> bool {
+    *why == Hold::OutOfBounds && is_remedy(policy) && !only_shrinks(policy)
 }
 
 /// Returns the link, the summary and the next step for one of the planner's reasons.

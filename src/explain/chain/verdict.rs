@@ -259,8 +259,8 @@ impl ChainWalk<'_> {
             return judged(Verdict::Unanswered, obstacle);
         }
         if let Some(why) = planner_hold {
-            let verdict =
-                if self.is_deliberate_pace(action, why) { Verdict::Held } else { holds::verdict(why) };
+            let is_deliberate = self.is_deliberate_pace(action, why) || holds::turns_off(why, self.policy);
+            let verdict = if is_deliberate { Verdict::Held } else { holds::verdict(why) };
             return judged(verdict, holds::obstacle(why, self.policy, action));
         }
 

@@ -111,3 +111,37 @@ fn why_explains_the_page_for_a_pause_of_unknown_origin() {
     assert_eq!(why.reason, "found_paused");
     assert!(why.next.is_some_and(|next| next.contains("resume the target in the engine")));
 }
+
+#[test]
+fn a_backlog_in_a_pool_outside_its_limits_is_a_problem_unless_a_remedy_grows_the_pool() {
+    for (gauge, is_problem) in [("backlog", true), ("quorate_pool_moving_backlog", false)] {
+        for slots in [1, 9] {
+            let policy = format!(
+                "[[policy]]\nname = 'grow'\nseries = {{ source = 'engine', name = '{gauge}' }}\n\
+                 statistic = 'last'\nwhen = {{ above = 5, until = 2 }}\n\
+                 then = {{ target = 'pool', add_slots = 3, risk = 'low', mode = 'act' }}\n\
+                 [[target]]\nid = 'pool'\npool = {{ initial = 3, min = 3, max = 6, max_step = 3 }}\n\
+                 cooldown = '1m'\nplans_per_hour = 4"
+            );
+            let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+            let mut problems = Vec::new();
+            for window in ScenarioWindow::all_windows([20, 0, 0]) {
+                if window.window == 3 {
+                    let found = TargetReadResult::State(DesiredState::Slots { slots });
+                    let at = window.time();
+                    let seen = TargetObservation { seq: CycleNumber::ZERO, at, found };
+                    let targets = [(TargetId::new("pool").expect("a valid name"), seen)].into();
+                    let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
+                    let envelope = report.sign(&replica.agent).to_json();
+                    replica.submit(ControlCommand::StateReport { envelope });
+                }
+                let backlog = if window.window > 6 { 9 } else { 0 };
+                cause_after(&mut replica, window, vec![ExportTimes::new(window).gauge(gauge, &[], backlog)]);
+                problems = replica.problems(window.time().plus(WINDOW));
+            }
+            assert_eq!(replica.explain(0).reason, "out_of_bounds");
+            let is_unanswered = problems.iter().any(|problem| problem.kind == ProblemKind::Unanswered);
+            assert_eq!(is_unanswered, is_problem, "{gauge}, {slots}: {problems:?}");
+        }
+    }
+}
