@@ -51,6 +51,7 @@ impl Pipeline {
         // A repair is a resume or a manual success that settles earlier failures.
         let repair = Ledger::new(self, period, now).repair;
         let latest_success = self.runs.iter().filter_map(Run::succeeded_at).max();
+        let latest_failure = self.runs.iter().filter_map(Run::failed_at).max();
         let oldest_needed_success =
             self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
         // Keep enough automatic runs for both the needed successes and learning the period.
@@ -72,7 +73,13 @@ impl Pipeline {
             });
             // Without a success or an automatic run, time is counted from the oldest run.
             let is_first_sign_of_life = Some(run.due) == first_due && oldest_needed_success.is_none();
-            is_recent || is_needed_success || is_first_sign_of_life || run.state == RunState::Open
+            let may_explain_pause =
+                self.is_paused_by_engine && run.failed_at().is_some_and(|end| latest_failure == Some(end));
+            is_recent
+                || is_needed_success
+                || is_first_sign_of_life
+                || may_explain_pause
+                || run.state == RunState::Open
         });
     }
 

@@ -20,6 +20,9 @@ pub struct Pipeline {
     pub pauses: Vec<Pause>,
     /// The number of failed runs in a row at which the engine pauses the pipeline.
     pub failure_limit: Option<NonZeroU16>,
+    /// Whether the engine reports that it has made the current pause itself, because a run failed.
+    #[serde(default)]
+    pub is_paused_by_engine: bool,
     pub has_load_error: bool,
 }
 
@@ -86,6 +89,14 @@ impl Pipeline {
     #[must_use]
     pub fn pause_at(&self, time: UnixMillis) -> Option<&Pause> {
         self.pauses.iter().find(|pause| pause.during.contains(time))
+    }
+
+    /// Returns the failure that best explains `pause`: the one that ended last, unless a success ended after it
+    /// and it precedes the pause. The real cause may be gone, because a person can repeat that run.
+    pub(crate) fn failure_behind(&self, pause: &Pause) -> Option<&Run> {
+        let last_end = self.runs.iter().filter_map(Run::ended_at).max()?;
+        let earliest = last_end.min(pause.during.start);
+        self.runs.iter().filter(|run| run.failed_at() >= Some(earliest)).max_by_key(|run| run.failed_at())
     }
 
     pub(crate) fn first_sign_of_life(&self) -> Option<UnixMillis> {

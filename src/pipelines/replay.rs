@@ -85,6 +85,11 @@ fn judge_past(
     past.next_due = next_scheduled.copied().or(present.next_due);
     // The records do not show when a load error began, so it counts only at the present.
     past.has_load_error = present.has_load_error && time == now;
+    // The engine's pause counts from the failure that caused it. If that is gone, it counts only at the present.
+    past.is_paused_by_engine = present.is_paused_by_engine && {
+        let failure = present.pause_at(now).and_then(|pause| present.failure_behind(pause));
+        time >= failure.and_then(Run::failed_at).map_or(now, |ended| ended.min(now))
+    };
     let outages = [];
     judge(past, settings, &outages, time)
 }

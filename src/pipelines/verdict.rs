@@ -217,13 +217,19 @@ impl Checks<'_> {
         }
     }
 
-    /// Reports a pause that needs a person: one made by quorate, or by the engine after repeated failures.
+    /// Reports a pause that needs a person: one made by quorate, or by the engine after failures.
     fn check_pause(&mut self, pause: &Pause) {
         let is_ours = |other: &&Pause| other.is_by_quorate && other.during.contains(self.now);
         if let Some(ours) = self.pipeline.pauses.iter().find(is_ours) {
             self.report(Reason::PausedByQuorate, Some(ours.during.start), None);
         }
         self.expect_change(pause.during.end);
+        if self.pipeline.is_paused_by_engine {
+            // No run can end this page, because only a resume lets the pipeline run again.
+            let failure = self.pipeline.failure_behind(pause);
+            self.report_failures(Reason::FailureLimit, failure.as_slice());
+            return;
+        }
         // The engine pauses a pipeline once its last `limit` runs, manual ones included, have all failed.
         let Some(limit) = self.pipeline.failure_limit.map(|limit| usize::from(limit.get())) else { return };
         let ended = self.pipeline.runs.iter().rev().filter(|run| run.ended_at().is_some());

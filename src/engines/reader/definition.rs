@@ -41,6 +41,8 @@ pub struct Definition {
     pub load_error: Option<LoadError>,
     pub retention: Retention,
     pub(crate) trigger_failure: Option<TriggerFailure>,
+    /// The time of the newest attempt in `trigger_failure`, if the engine records each attempt as a tick.
+    pub(crate) newest_failed_tick: Option<UnixMillis>,
     pub(crate) created: Option<UnixMillis>,
     /// When it may have been resumed or given a new schedule. That excuses earlier gaps, but only at first sight, because a
     /// watcher sees later pauses and schedules itself.
@@ -51,6 +53,10 @@ pub struct Definition {
     /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
     /// Argo set it, to 1, only once the engine has done so.
     pub(crate) failure_limit: Option<NonZeroU16>,
+    /// Whether the engine reports that it has paused the pipeline itself, because a run failed. Argo gives no reason,
+    /// and can also stop a pipeline after a success.
+    #[serde(default)]
+    pub(crate) is_paused_by_engine: bool,
     pub(crate) due_times: DueTimes,
     /// The seconds of a minute at which it can be due, for an engine that does not mark manual runs.
     #[serde(skip)]
@@ -131,6 +137,7 @@ impl Definition {
     pub fn describe(&self, records: &mut Pipeline, planned: Option<UnixMillis>, now: UnixMillis) {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
+        records.is_paused_by_engine = self.is_paused_by_engine;
         records.has_load_error = self.load_error.is_some();
         // Keep the first creation time where missed runs are inferred: a deploy can recreate the object, and
         // that must not excuse the runs that it has missed.
@@ -143,14 +150,32 @@ impl Definition {
         records.runs.retain(|run| Self::is_recorded(&run.id));
         records.next_due = self.account_for_due_times(records, planned, now);
         if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
+            let run = self.to_trigger_run(records, since, now);
+            records.runs.insert(run);
+        }
+    }
+
+    /// Returns the failed run that stands for a schedule or sensor that has been failing from `since` on.
+    fn to_trigger_run(&self, records: &Pipeline, since: UnixMillis, now: UnixMillis) -> Run {
+        let mut due = since;
+        // A tick can start runs before it fails. Their success must not settle the failure.
+        if self.newest_failed_tick.is_some()
+            && let Some(success) = records.runs.automatic_successes().next_back()
+        {
+            due = due.max(success.due.plus(Millis::new(1)));
+        }
+        let has_later_repair = list_repairs(records).any(|time| time >= due);
+        let is_schedule = matches!(self.due_times, DueTimes::SinceLastRun { .. });
+        let ended = match self.newest_failed_tick {
+            Some(_) | None if !has_later_repair => due,
+            // A schedule makes no attempt until its next tick, so a repair holds until that fails too.
+            Some(tick) if is_schedule => tick.max(due),
             // The trigger is failing now, so date the failure after any resume or manual success, which would
             // otherwise count as its repair.
-            let has_later_repair = list_repairs(records).any(|time| time >= since);
-            let state =
-                RunState::Failed { ended: if has_later_repair { now.plus(Millis::new(1)) } else { since } };
-            let id = TRIGGER_RUN.to_owned();
-            records.runs.insert(Run { id, trigger: Trigger::Event, due: since, queued: since, state });
-        }
+            Some(_) | None => now.plus(Millis::new(1)),
+        };
+        let state = RunState::Failed { ended };
+        Run { id: TRIGGER_RUN.to_owned(), trigger: Trigger::Event, due, queued: due, state }
     }
 
     /// Records whether the schedule has changed since the `earlier` listing of this pipeline.

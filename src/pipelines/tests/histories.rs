@@ -76,9 +76,12 @@ pub(super) fn records(run_counts: Range<usize>) -> impl Strategy<Value = Snapsho
                 created,
                 pauses,
                 failure_limit,
+                is_paused_by_engine: false,
                 has_load_error,
             },
         );
+        let pipeline = (pipeline, prop::bool::weighted(0.1))
+            .prop_map(|(pipeline, is_paused_by_engine)| Pipeline { is_paused_by_engine, ..pipeline });
         let outage = (0..40_u64, 1..10_u64).prop_map(move |(age, length)| interval(tick, age, length));
         (pipeline, settings(tick), vec(outage, 0..3)).prop_map(move |(pipeline, settings, outages)| {
             Snapshot { pipeline, settings, outages, now: ORIGIN, tick }

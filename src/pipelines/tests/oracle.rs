@@ -280,7 +280,7 @@ fn conditions(
         (Reason::PastDeadline, Some(past_deadline)),
         (Reason::NoSuccess, no_success),
         (Reason::PausedByQuorate, Some(by_quorate)),
-        (Reason::FailureLimit, Some(terms.is_paused && at_limit)),
+        (Reason::FailureLimit, Some(terms.is_paused && (pipeline.is_paused_by_engine || at_limit))),
         (Reason::NotLoading, Some(is_active && pipeline.has_load_error)),
         (Reason::Failed, Some(owed.iter().any(|run| run.failure().is_some()))),
         (Reason::Late, Some(clock_reached(terms.allowance))),

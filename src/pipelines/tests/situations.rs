@@ -499,3 +499,23 @@ fn a_warning_outlasts_newer_successes_if_a_run_is_stuck_or_most_runs_fail() {
     let flaky = daily(9, [(0, Runs(vec![FAILURE, FAILURE, SUCCESS]))]);
     assert_eq!(notices(&flaky, 8 * DAY + HOUR), [(8 * DAY + HOUR, Warning(Flaky))]);
 }
+
+#[test]
+fn a_pause_by_the_engine_pages_whatever_the_runs_show() {
+    let reports = |actions: Vec<(u64, Action)>| {
+        let mut records = daily(1, actions).play(|_| {});
+        records.pipeline.is_paused_by_engine = true;
+        let worst = records.judge().problems.remove(0);
+        assert_eq!(worst.reason, FailureLimit);
+        let sent = replay(&records.pipeline, &records.settings, time(ORIGIN), time(records.now));
+        let pages = sent.iter().filter(|sent| sent.notice != Notice::Warning);
+        (worst.since, Vec::from_iter(pages.map(|sent| (sent.notice, sent.at))))
+    };
+    // A backfill of an old day fails, and a manual run succeeds during the pause.
+    let failed_at = time(ORIGIN + 3 * HOUR);
+    let mut actions = vec![(2 * HOUR, RunByHand(5 * DAY, FAILURE)), (3 * HOUR, Pause)];
+    actions.extend([(5 * HOUR, RunByHand(0, SUCCESS)), (6 * HOUR, MarkSucceeded(0))]);
+    assert_eq!(reports(actions), (Some(failed_at), vec![(Notice::Page, failed_at)]));
+    // No failure is left, as after a successful reset.
+    assert_eq!(reports(vec![(3 * HOUR, Pause)]), (None, vec![(Notice::Page, time(ORIGIN + DAY))]));
+}

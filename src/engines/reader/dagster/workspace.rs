@@ -261,6 +261,7 @@ impl Instigator {
             schedule: Some(bounded_text(self.cron.as_deref().unwrap_or("sensor"))),
             source: Some(bounded_text(names.location)),
             trigger_failure: self.failure(),
+            newest_failed_tick: self.failure().map(|failure| failure.since),
             created: self.started(),
             // Dagster does not record when a schedule was changed, but the change is no newer than the load.
             changed: self.may_have_changed().then_some(loaded),
@@ -321,7 +322,7 @@ fn qualify_repeated_names(pipelines: &mut [Definition]) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_pipelines::Pipeline;
+    use quorate_pipelines::{Pipeline, Run, RunState, Settings, Status, Trigger, judge};
 
     use super::{Instigator, Names, from_seconds, json};
 
@@ -340,6 +341,39 @@ mod tests {
         let now = from_seconds((loaded_hour + 1.0) * HOUR);
         let definition = schedule.to_definition(names, Vec::new(), from_seconds(loaded_hour * HOUR), now);
         definition.describe(records, None, now);
+    }
+
+    /// Judges a schedule, or a sensor if `cron` is `None`, whose ticks have failed from hour 3 to `last_tick_hour`.
+    /// Its only run was due at `success_hour`, and has succeeded. It is read two hours after that tick.
+    fn judge_failing(cron: Option<&str>, last_tick_hour: f64, trigger: Trigger, success_hour: f64) -> Status {
+        let ticks = [json!({ "timestamp": last_tick_hour * HOUR, "status": "FAILURE" })];
+        let state = json!({ "status": "RUNNING", "ticks": ticks });
+        let instigator = json!({ "name": "s", "tags": [], "cron": cron, "state": state });
+        let instigator: Instigator = serde_json::from_value(instigator).expect("it is a schedule or sensor");
+        let names =
+            Names { location: "l", repository: "r", job: "j", trigger: "s", is_schedule: cron.is_some() };
+        let now = from_seconds((last_tick_hour + 2.0) * HOUR);
+        let mut definition = instigator.to_definition(names, Vec::new(), from_seconds(0.0), now);
+        definition.trigger_failure.as_mut().expect("the tick has failed").since = from_seconds(3.0 * HOUR);
+        let due = from_seconds(success_hour * HOUR);
+        let state = RunState::Succeeded { ended: from_seconds(success_hour * HOUR + 60.0) };
+        let mut records = Pipeline::default();
+        records.runs.insert(Run { id: "ff".to_owned(), trigger, due, queued: due, state });
+        definition.describe(&mut records, None, now);
+        judge(&records, &Settings::default(), &[], now).status
+    }
+
+    #[test]
+    fn a_good_run_of_a_failed_tick_does_not_hide_the_failure() {
+        assert_eq!(judge_failing(None, 9.0, Trigger::Event, 3.001), Status::Page);
+        assert_ne!(judge_failing(Some(AT_THREE), 3.0, Trigger::Schedule, 3.0), Status::Well);
+    }
+
+    #[test]
+    fn a_manual_success_repairs_a_schedule_until_its_next_tick_fails() {
+        assert_eq!(judge_failing(Some(AT_THREE), 3.0, Trigger::Manual, 4.0), Status::Well);
+        assert_ne!(judge_failing(Some(AT_THREE), 27.0, Trigger::Manual, 4.0), Status::Well);
+        assert_ne!(judge_failing(None, 3.0, Trigger::Manual, 4.0), Status::Well);
     }
 
     /// Checks the first owed hour at first sight of a schedule whose location was loaded at hour 20.

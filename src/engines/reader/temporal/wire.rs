@@ -159,7 +159,8 @@ impl Schedule {
             retention: Retention::Days,
             // Assume the default overlap policy, which allows one run at a time. The list does not show it.
             max_active_runs: Some(1),
-            // Temporal has paused it, not a person. A limit of one failure makes it page if its last run failed.
+            is_paused_by_engine: is_paused_by_failure,
+            // Messages quote this limit.
             failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
             due_times: info
                 .future_action_times
@@ -232,14 +233,7 @@ pub(in crate::reader) fn to_runs<'a>(
         let due = execution.due();
         runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
     }
-    let mut runs = Vec::from_iter(runs.into_values());
-    // A Schedule has a failure limit only while Temporal has paused it after a failure.
-    let is_paused_by_failure = schedule.failure_limit.is_some();
-    if is_paused_by_failure {
-        // Ignore manual successes. Otherwise a successful test would end the page, although nobody has resumed it.
-        runs.retain(|run| run.is_automatic() || run.succeeded_at().is_none());
-    }
-    runs.into()
+    runs.into_values().collect()
 }
 
 fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
@@ -280,7 +274,27 @@ mod tests {
     use serde_json::json;
 
     use super::Schedule;
-    use quorate_pipelines::Settings;
+    use quorate_pipelines::{Interval, Pause, Pipeline, Settings, Status, judge};
+    use quorate_types::UnixMillis;
+
+    #[test]
+    fn a_pause_on_failure_pages_without_a_failed_run_and_a_pause_by_a_person_does_not() {
+        let now = UnixMillis::new(60_000);
+        for (notes, expected) in [
+            ("paused due to workflow failure: etl-2027-01-05T00:00:00Z: no rows", Status::Page),
+            ("paused due to workflow timeout: etl-2027-01-05T00:00:00Z", Status::Page),
+            ("maintenance", Status::Well),
+        ] {
+            let spec = json!({ "interval": [{ "interval": "60s" }] });
+            let info = json!({ "spec": spec, "paused": true, "notes": notes });
+            let schedule: Schedule = serde_json::from_value(json!({ "scheduleId": "etl", "info": info }))
+                .expect("it is a Schedule");
+            let pause = Pause { during: Interval { start: now, end: None }, is_by_quorate: false };
+            let mut records = Pipeline { pauses: vec![pause], ..Pipeline::default() };
+            schedule.into_definition().describe(&mut records, None, now);
+            assert_eq!(judge(&records, &Settings::default(), &[], now).status, expected, "{notes}");
+        }
+    }
 
     #[test]
     fn a_setting_that_a_codec_has_encoded_is_reported_as_invalid() {
