@@ -77,10 +77,8 @@ impl WatchState {
             "no usable state was found, so this is a first start: one summary will list what is already broken; \
              if a watcher has run here before and left pages open, resolve those by hand"
         );
-        // The ID must differ between watchers, so that one cannot end another's pages.
-        let first_url = engines.first().map(|(_, connector)| connector.url());
-        let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
-        let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
+        let first_engine = engines.first().map(|(_, connector)| (connector.url(), connector.namespace()));
+        let sender_id = derive_sender_id(&path, first_engine);
         Self { sender_id, engines: BTreeMap::new(), history: History::default() }
     }
 
@@ -99,6 +97,17 @@ impl WatchState {
     }
 }
 
+/// Returns the ID of a watcher without a stored state. `first_engine` is a URL and a namespace.
+///
+/// The ID must differ between watchers, so that one cannot end another's pages. It is not random, so that a
+/// watcher that has lost its state keeps its keys.
+fn derive_sender_id(state_file: &Path, first_engine: Option<(&str, Option<&str>)>) -> String {
+    // The lock keeps two watchers on one host from sharing an absolute path, but they can share a relative one.
+    let path = std::path::absolute(state_file).unwrap_or_else(|_| state_file.to_owned());
+    let identity = format!("{:?} {} {first_engine:?}", host_name(), path.display());
+    format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string())
+}
+
 /// Creates the directory if needed, checks that it can be written, and keeps other processes out of it.
 pub(super) fn lock(directory: &Path) -> Result<FileLock, StartError> {
     let acquire = || -> io::Result<_> {
@@ -113,4 +122,21 @@ pub(super) fn lock(directory: &Path) -> Result<FileLock, StartError> {
     let lock =
         acquire().map_err(|source| StartError::StateDirectory { path: directory.to_owned(), source })?;
     lock.ok_or_else(|| StartError::InUse(directory.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::derive_sender_id;
+
+    #[test]
+    fn the_sender_id_depends_on_the_working_directory_and_the_namespace() {
+        let id = |path: &Path, namespace| derive_sender_id(path, Some(("http://temporal", Some(namespace))));
+        let relative = Path::new("state/pages");
+        let here = std::env::current_dir().unwrap().join(relative);
+        assert_eq!(id(relative, "prod"), id(&here, "prod"));
+        assert_ne!(id(relative, "prod"), id(&Path::new("/elsewhere").join(relative), "prod"));
+        assert_ne!(id(relative, "prod"), id(relative, "staging"));
+    }
 }
