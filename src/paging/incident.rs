@@ -45,6 +45,10 @@ pub enum Audience {
 pub struct Labels {
     /// The names under which people know it, such as its target's ID and its name in the engine.
     pub names: Vec<String>,
+    /// An engine that nobody has named. `ENGINE/NAME` is then also a name, but only for a pattern that starts with
+    /// the whole `ENGINE`. Otherwise `a*` would select everything in `airflow`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_engine: Option<String>,
     pub owners: Vec<String>,
     pub tags: Vec<String>,
 }
@@ -58,7 +62,11 @@ impl Labels {
     /// Returns whether a name matches `pattern`, in which `*` stands for any text.
     #[must_use]
     pub fn has_name(&self, pattern: &str) -> bool {
-        self.names.iter().any(|name| matches_wildcards(pattern, name))
+        let engine = self.default_engine.as_deref().filter(|engine| pattern.starts_with(engine));
+        self.names.iter().any(|name| {
+            matches_wildcards(pattern, name)
+                || engine.is_some_and(|engine| matches_wildcards(pattern, &format!("{engine}/{name}")))
+        })
     }
 }
 

@@ -33,7 +33,8 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
         match list_pipelines(engine).await {
             Ok(listed) => {
                 subjects.push(Subject::named(engine.name.to_string()));
-                subjects.extend(listed.iter().map(|labels| to_subject(labels, engine.name.qualifier())));
+                let own = listed.iter().map(|labels| to_subject(labels, engine.name.qualifier()));
+                subjects.extend(own.map(|subject| engine.name.qualify(subject)));
                 pipelines.extend(listed.into_iter().map(|labels| (&engine.name, labels)));
             }
             Err(error) => warnings.push(format!(

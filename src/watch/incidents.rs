@@ -203,15 +203,16 @@ impl Incidents {
         let mut incidents = self.list_engine_faults(name);
         incidents.retain(|incident| incident.urgency == Urgency::Page);
         let first_start = format!("{ENGINE_KEY_PREFIX}{name}/first-start");
-        incidents
-            .extend(self.subjects.iter().filter_map(|(key, tracked)| tracked.to_deliver(key, &first_start)));
+        let tracked = self.subjects.iter().filter_map(|(key, tracked)| tracked.to_deliver(key, &first_start));
+        incidents.extend(tracked.map(|incident| qualify(incident, name)));
         incidents
     }
 
     /// Returns every incident, also those that are not sent.
     pub(crate) fn list(&self, name: &EngineName) -> Vec<Incident> {
         let mut incidents = self.list_engine_faults(name);
-        incidents.extend(self.subjects.iter().filter_map(|(key, tracked)| tracked.to_incident(key)));
+        let tracked = self.subjects.iter().filter_map(|(key, tracked)| tracked.to_incident(key));
+        incidents.extend(tracked.map(|incident| qualify(incident, name)));
         incidents
     }
 
@@ -231,6 +232,11 @@ impl Incidents {
         };
         faults.into_iter().filter_map(|(kind, fault)| to_incident(kind, fault)).collect()
     }
+}
+
+fn qualify(incident: Incident, engine: &EngineName) -> Incident {
+    let subjects = incident.subjects.into_iter().map(|subject| engine.qualify(subject)).collect();
+    Incident { subjects, ..incident }
 }
 
 impl FaultKind {

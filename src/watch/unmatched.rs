@@ -33,7 +33,7 @@ pub(crate) fn list_unmatched_routes(routes: &[Route], subjects: &[Subject]) -> V
 pub(crate) fn to_subject(labels: &Labels, engine: Option<&str>) -> Subject {
     let mut names = vec![labels.name.clone()];
     names.extend(engine.map(|engine| format!("{engine}/{}", labels.name)));
-    Subject { names, owners: labels.owners.clone(), tags: labels.tags.clone() }
+    Subject { names, default_engine: None, owners: labels.owners.clone(), tags: labels.tags.clone() }
 }
 
 /// Describes a table that matches nothing, and suggests a known value for each selector that may be mistyped.

@@ -15,6 +15,7 @@ use quorate_engines::{
     reader::{EngineRoute, EngineSource, EngineType},
     web_address,
 };
+use quorate_paging::Labels;
 use quorate_pipelines::Override;
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
@@ -67,6 +68,16 @@ impl EngineName {
     /// Returns the name unless it is the default, which would tell a reader nothing.
     pub(crate) fn qualifier(&self) -> Option<&str> {
         (self.text != <&str>::from(self.engine)).then_some(&self.text)
+    }
+
+    /// Lets routes and silences select something in this engine by the engine's default name. Any other name is
+    /// already among the subject's names.
+    pub(crate) fn qualify(&self, subject: Labels) -> Labels {
+        // Names in Argo start with a namespace, which is often `argo`. `argo/*` must select only that namespace.
+        if self.qualifier().is_some() || self.engine == EngineType::Argo {
+            return subject;
+        }
+        Labels { default_engine: Some(self.text.clone()), ..subject }
     }
 
     /// Returns a table as it applies to this engine's pipelines. Its name may start with that of the engine.

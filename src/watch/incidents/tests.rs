@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Endings, EngineName, EngineState, Finding, Incidents, Observation};
 use crate::history::{IncidentChange, list_changes};
+use quorate_engines::reader::EngineType;
 use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
 use quorate_pipelines::{Interval, Pause, Pipeline, Run, RunState, Settings, Trigger, judge};
 use quorate_types::UnixMillis;
@@ -298,4 +299,26 @@ fn the_history_shows_the_end_of_a_page_that_becomes_a_warning() {
         |before, after| Vec::from_iter(list_changes(before, after, at(60)).iter().map(|event| event.change));
     assert_eq!(changes(&page[..], &warning[..]), [IncidentChange::Ended, IncidentChange::Warning]);
     assert_eq!(changes(&warning[..], &page[..]), [IncidentChange::Page]);
+}
+
+#[test]
+fn a_pattern_selects_by_the_default_name_of_an_engine_only_if_it_starts_with_all_of_it() {
+    let incidents = World::paging().incidents;
+    for (engine, pattern, is_selected) in [
+        (EngineType::Temporal, "temporal*", true),
+        (EngineType::Temporal, "temporal/*", true),
+        (EngineType::Temporal, "temporal/etl", true),
+        (EngineType::Temporal, "e*", true),
+        (EngineType::Temporal, "temporal/sales*", false),
+        (EngineType::Temporal, "temporal", false),
+        (EngineType::Airflow, "a*", false),
+        (EngineType::Airflow, "*flow*", false),
+        (EngineType::Airflow, "airflow_*", false),
+        (EngineType::Argo, "argo/*", false),
+    ] {
+        let name = EngineName::of_type(engine);
+        for pages in [incidents.to_deliver(&name), incidents.list(&name)] {
+            assert_eq!(pages[0].subjects[0].has_name(pattern), is_selected, "{pattern}");
+        }
+    }
 }

@@ -64,7 +64,8 @@ impl Snapshot {
     /// Returns everything in this engine that a route or a silence can select.
     pub(super) fn subjects(&self) -> impl Iterator<Item = Labels> {
         let entries = self.fleet.iter().flat_map(Fleet::entries);
-        let pipelines = entries.map(|entry| to_subject(&entry.definition.labels, self.name.qualifier()));
+        let pipelines = entries
+            .map(|entry| self.name.qualify(to_subject(&entry.definition.labels, self.name.qualifier())));
         let others = self.incidents().into_iter().flat_map(|incident| incident.subjects);
         pipelines.chain(others).chain([Labels::named(self.name.to_string())])
     }
