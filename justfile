@@ -720,9 +720,9 @@ temporal *flags: sdk-packages
     tests/engines/external/record-engines temporal {{flags}}
     PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/engines/external/temporal target/debug/quorate
 
-# Requires `temporal`, `node` and `npm`.
+# Requires `temporal`, and Node.js 26 with `npm`.
 # Test OTLP/gRPC with the Python and Node SDKs and a Temporal worker
 [group("engines")]
 grpc-exporters: sdk-packages
-    npm install --silent --prefix target/sdks @opentelemetry/sdk-metrics@2.12.2 @opentelemetry/exporter-metrics-otlp-grpc@0.223.3
+    npm install --silent --prefix target/sdks @opentelemetry/sdk-metrics@3.2.0 @opentelemetry/exporter-metrics-otlp-grpc@0.303.0
     PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/engines/external/grpc-exporters target/debug/quorate target/sdks

@@ -50,7 +50,7 @@ jobs:
         run: |
           "$CONDA/bin/conda" create --quiet --yes --prefix "$RUNNER_TEMP/tools" \
             --override-channels --channel conda-forge micromamba etcd=3.4 kubernetes-server=1.34 \
-            kubernetes-client=1.34 kubernetes-helm=4.2 temporalio-cli=1.7 vault=2.0
+            kubernetes-client=1.34 kubernetes-helm=4.2 nodejs=26 temporalio-cli=1.7 vault=2.0
           echo "CONDA_TOOLS=$RUNNER_TEMP/tools" >>"$GITHUB_ENV"
       - run: .github/in-debian .github/nightly-step "$STEP"
         env:
