@@ -4,6 +4,7 @@
 //! If one fails, restore the old path in `src/compat.rs`, or the old fields of the struct. Never edit the
 //! programs.
 #![cfg(feature = "service")]
+#![allow(unfulfilled_lint_expectations, reason = "the programs expect the lints of an earlier clippy")]
 
 #[rustfmt::skip]
 #[path = "data/released/f2f24f4-library"]

@@ -116,13 +116,8 @@ impl RosterTask<'_> {
         let context = self.context;
         let fetched = context.replicas.fetch_roster(shard, digest).await;
         self.fetched.insert(shard, Instant::now());
-        let previous = context
-            .view
-            .borrow()
-            .shards
-            .get(&shard)
-            .map(|shard_view| shard_view.roster.clone())
-            .unwrap_or_default();
+        let previous =
+            context.view.borrow().shards.get(&shard).map_or_default(|shard_view| shard_view.roster.clone());
         // Replicas that served a roster before, and now lack the route, have been downgraded.
         self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && previous.roster.is_some();
         let roster = match fetched {

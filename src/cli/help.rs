@@ -39,8 +39,7 @@ pub(crate) fn group_commands_in_help(command: Command, lists_all: bool) -> Comma
         let _ = writeln!(template, "{heading_style}{title}:{heading_style:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
-            let _ =
-                writeln!(template, "  {name:<12}  {}", about.map(ToString::to_string).unwrap_or_default());
+            let _ = writeln!(template, "  {name:<12}  {}", about.map_or_default(ToString::to_string));
         }
         template.push('\n');
     }

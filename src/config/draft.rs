@@ -430,7 +430,7 @@ impl Draft {
         let mut genesis = file.genesis(completion)?;
         // Keep the relays that other parties added to the earlier policy file, as long as they are valid in
         // the new one: their sources need owners, and names and keys must be unique.
-        let earlier_relays = self.parse_genesis().map(|earlier| earlier.relays).unwrap_or_default();
+        let earlier_relays = self.parse_genesis().map_or_default(|earlier| earlier.relays);
         for relay in earlier_relays {
             let sources_have_owners =
                 relay.sources.iter().all(|source| genesis.source_owner(source).is_some());

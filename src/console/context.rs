@@ -4,7 +4,7 @@ use axum::{
     extract::FromRequestParts,
     http::{StatusCode, request::Parts},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 use tokio::sync::Mutex;
 
@@ -42,8 +42,8 @@ pub(crate) struct Context {
 pub(crate) struct Page {
     pub(crate) title: String,
     /// The part above `content` that is never replaced, because it has input fields.
-    pub(crate) fixed: Markup,
-    pub(crate) content: Markup,
+    pub(crate) fixed: Html,
+    pub(crate) content: Html,
     pub(crate) status: StatusCode,
     /// Whether the browser keeps `content` up to date.
     pub(crate) is_live: bool,
@@ -58,7 +58,7 @@ pub(crate) struct Loaded<'a> {
 }
 
 impl Page {
-    pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
+    pub(crate) fn new(title: impl Into<String>, content: Html) -> Self {
         Self { title: title.into(), fixed: html! {}, content, status: StatusCode::OK, is_live: true }
     }
 

@@ -1,6 +1,6 @@
 //! The history as the replicas agree on it, and its table.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     context::Context,
@@ -60,7 +60,7 @@ impl History {
 
     /// Returns the newest `limit` confirmed entries as a table, with a few unconfirmed ones (claims) among
     /// them.
-    pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Markup {
+    pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Html {
         const MAX_CLAIMS: usize = 5;
         const MAX_GAPS: usize = 3;
         // Claims have their own limit, so that one replica cannot crowd out confirmed entries.
@@ -85,7 +85,7 @@ impl History {
 }
 
 /// Returns an entry's table row, coloured by its outcome and linked to its plan, policy or target.
-fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
+fn history_row(entry: &HistoryEntry, trust: Trust) -> Html {
     let tone = match (entry.kind, entry.outcome.as_deref()) {
         (HistoryKind::Stop, _)
         | (_, Some("worse" | "refused" | "lost" | "source_lost" | "outage" | "paged")) => Tone::Bad,

@@ -1,7 +1,7 @@
 //! The frame around every page: navigation, the stop button, and the notices about stale or unconfirmed data.
 
-use axum::response::{Html, IntoResponse, Response};
-use maud::{Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{Html, html};
 
 use super::{
     context::{Context, Page},
@@ -49,11 +49,11 @@ impl Context {
                 footer { (self.footer()) }
             }
         };
-        (status, Html(document(&title, &head, &body))).into_response()
+        (status, response::Html(document(&title, &head, &body))).into_response()
     }
 
     /// Returns the links to the sections that the cluster uses, and to the `current` one.
-    fn navigation(&self, current: &str) -> Markup {
+    fn navigation(&self, current: &str) -> Html {
         let waiting_count = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
         let sections = SECTIONS.into_iter().filter(|(path, _)| *path == current || self.uses(path));
         html! {
@@ -85,14 +85,14 @@ impl Context {
         }
     }
 
-    pub(crate) fn quorum_warning(&self) -> Markup {
+    pub(crate) fn quorum_warning(&self) -> Html {
         html! { @if self.view.as_ref().is_some_and(|view| view.lacks_quorum()) {
             (notice(Tone::Bad, &html! { "The replicas report that the quorum is lost. Until it is back, no plan, stop or approval can be committed. To stop all changes, stop the agents." }))
         } }
     }
 
     /// Returns the notices that apply to everything on a page.
-    fn warnings(&self) -> Markup {
+    fn warnings(&self) -> Html {
         let Some(view) = &self.view else { return html! {} };
         let responding = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);
         // If no replica responds, there is no data to warn about.

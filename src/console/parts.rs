@@ -1,6 +1,6 @@
 //! The pieces that several pages share: trust marks, links, cards and paging.
 
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 use quorate_client::{ClientError, Diagnosis as _, answers::with_query};
 use quorate_explain::{problems::Severity, text::format_count};
@@ -24,9 +24,9 @@ impl Trust {
     }
 }
 
-impl Render for Trust {
-    fn render(&self) -> Markup {
-        html! { @match *self {
+impl ToHtml for Trust {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! { @match *self {
             Self::Verified => span.trust.verified title="The console checked the signatures against the pinned root." { "✓ verified" },
             Self::Reported { count, needed, asked } => @if count >= needed {
                 span.trust title="Enough replicas agree that at least one of them is honest. They did not sign it." {
@@ -37,12 +37,12 @@ impl Render for Trust {
                     "claim of " (format_count(count, "replica"))
                 }
             },
-        } }
+        } });
     }
 }
 
 /// Returns text from the command-line interface, with what it has in backticks as code.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     // With an unpaired backtick, the whole text stays plain. Otherwise every second part is code.
     let is_balanced = text.matches('`').count().is_multiple_of(2);
     html! {
@@ -60,21 +60,21 @@ pub(crate) const fn tone_of(severity: Severity) -> Tone {
     }
 }
 
-pub(crate) fn notice(tone: Tone, content: &Markup) -> Markup {
+pub(crate) fn notice(tone: Tone, content: &Html) -> Html {
     html! { p.notice.(tone.class()) { (content) } }
 }
 
 /// Returns a section with a heading. `beside` is shown beside the heading.
-pub(crate) fn card(title: &str, beside: &Markup, content: &Markup) -> Markup {
+pub(crate) fn card(title: &str, beside: &Html, content: &Html) -> Html {
     html! { section.card { header { h2 { (title) } (beside) } (content) } }
 }
 
-pub(crate) fn empty(text: &str) -> Markup {
+pub(crate) fn empty(text: &str) -> Html {
     html! { p.empty { (prose(text)) } }
 }
 
 /// Returns a section's content, or why it could not be fetched.
-pub(crate) fn or_failure(content: Result<Markup, &ClientError>) -> Markup {
+pub(crate) fn or_failure(content: Result<Html, &ClientError>) -> Html {
     content.unwrap_or_else(|error| notice(Tone::Warning, &prose(&error.describe())))
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn address(path: &str, query: &[(&str, &str)]) -> String {
 }
 
 /// Returns a link to the page of a `target` or a `policy`.
-pub(crate) fn named_link(path: &str, name: &str) -> Markup {
+pub(crate) fn named_link(path: &str, name: &str) -> Html {
     html! { a href=(address(path, &[("name", name)])) { (name) } }
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn paged<'a, T>(
     page: usize,
     path: &str,
     query: &[(&str, &str)],
-) -> (&'a [T], Markup) {
+) -> (&'a [T], Html) {
     // Pages count from 0. A number beyond the end selects the last page.
     let page = first_row(rows.len(), page) / PAGE_ROWS;
     let first = page * PAGE_ROWS;

@@ -1,6 +1,6 @@
 //! The plans, proposals, policy changes and motions that wait for operators, as lines of a list.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 
 use super::{
@@ -170,7 +170,7 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
 }
 
 /// Returns the items as a list. Only those that too few replicas report get a trust mark.
-pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
+pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Html {
     let unconfirmed_mark = |item: &Waiting| {
         let trust: Trust = context.trust(item.shared_by?);
         trust.is_claim().then_some(trust)

@@ -39,7 +39,7 @@ impl Cycle {
             return;
         }
         // Totals must never decrease, so this process's counts are added to those signed before it started.
-        let last_signed_totals = || newest.map(|(_, totals)| totals.clone()).unwrap_or_default();
+        let last_signed_totals = || newest.map_or_default(|(_, totals)| totals.clone());
         let mut totals = self.counts.before_start.get_or_insert_with(last_signed_totals).clone();
         let is_peer = |peer| peer != self.me && self.committee.key(peer).is_some();
         // The cycle itself counts the peers' differing endorsements. `extend` adds to the existing totals.

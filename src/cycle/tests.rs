@@ -576,8 +576,8 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     // never signed.
     let mut wrong = CycleTestCluster::new();
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
-    for index in 1..4 {
-        wrong.cycles[index].install(&certified).expect("the snapshot is this cluster's");
+    for cycle in &mut wrong.cycles[1..] {
+        cycle.install(&certified).expect("the snapshot is this cluster's");
     }
     wrong.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(60));
     let plan_of = |output: &CollectedOutputs| {

@@ -60,7 +60,7 @@ pub fn format_date(time: UnixMillis) -> String {
 /// Formats a time without its date, such as `02:31:40 UTC`.
 #[must_use]
 pub fn format_time(time: UnixMillis) -> String {
-    format_date(time).split_once(' ').map(|(_, time)| time.to_owned()).unwrap_or_default()
+    format_date(time).split_once(' ').map_or_default(|(_, time)| time.to_owned())
 }
 
 /// Formats a configured duration exactly, in seconds or milliseconds.

@@ -12,7 +12,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{collections::BTreeSet, ops::Range};
 
 use self::axes::TimeAxis;
@@ -40,7 +40,7 @@ pub struct Chart {
 #[derive(Clone, Debug)]
 pub struct Panel {
     /// The line above the plot.
-    pub caption: Markup,
+    pub caption: Html,
     pub plot: Plot,
 }
 
@@ -108,7 +108,7 @@ impl MarkKind {
 impl Chart {
     /// Returns the chart as a `figure` element.
     #[must_use]
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let axis = TimeAxis::new(self.period.clone());
         let marks = self.visible_marks(&axis);
         // Many lines across the plots would hide the data.
@@ -153,7 +153,7 @@ impl Chart {
     }
 
     /// Returns the legend, with a key only for what the chart shows.
-    fn legend(&self, marks: &[&Mark]) -> Markup {
+    fn legend(&self, marks: &[&Mark]) -> Html {
         let readings = || {
             self.panels.iter().filter_map(|panel| match &panel.plot {
                 Plot::Readings(points, thresholds) => Some((points, thresholds)),
@@ -180,7 +180,7 @@ impl Chart {
 }
 
 /// Draws the marks, with findings in a row of their own because a plan usually follows at once.
-fn render_marks(marks: &[&Mark], axis: &TimeAxis) -> Markup {
+fn render_marks(marks: &[&Mark], axis: &TimeAxis) -> Html {
     let (findings, others): (Vec<&Mark>, Vec<&Mark>) =
         marks.iter().partition(|mark| mark.kind == MarkKind::Finding);
     let rows = [findings, others];

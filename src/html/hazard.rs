@@ -1,6 +1,6 @@
 //! A race or deadlock as a timeline with one column for each run.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Tone, badge, date};
 use quorate_lineage::{Confidence, Hazard, TimelineEntry, run_letter};
@@ -11,7 +11,7 @@ const MAX_COLUMNS: usize = 4;
 
 /// Returns a hazard's card. `mark` is shown beside its heading.
 #[must_use]
-pub fn hazard_card(hazard: &Hazard, mark: &Markup) -> Markup {
+pub fn hazard_card(hazard: &Hazard, mark: &Html) -> Html {
     let tone = match hazard.confidence {
         Confidence::Proven => Tone::Bad,
         Confidence::Observed => Tone::Warning,
@@ -37,7 +37,7 @@ pub fn hazard_card(hazard: &Hazard, mark: &Markup) -> Markup {
 
 /// Returns a table of the hazard's actions in time order. Each run has its own column, unless there are too
 /// many.
-fn timeline(hazard: &Hazard) -> Markup {
+fn timeline(hazard: &Hazard) -> Html {
     let start = hazard.timeline.first().map_or(UnixMillis::ZERO, |first| first.at_ms);
     let elapsed = |at: UnixMillis| {
         let millis = at.since(start).as_millis();

@@ -6,7 +6,7 @@
 pub mod chart;
 pub mod hazard;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use quorate_explain::text::{escape_lines, format_date};
 use quorate_types::UnixMillis;
@@ -45,18 +45,18 @@ impl Tone {
 
 /// Returns a short label with the symbol and the colour of a tone.
 #[must_use]
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Html {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
 #[must_use]
-pub fn date(at: UnixMillis) -> Markup {
+pub fn date(at: UnixMillis) -> Html {
     html! { time { (format_date(at)) } }
 }
 
 /// Returns a table that scrolls sideways in a narrow window. `rows` are its `tr` elements.
 #[must_use]
-pub fn table(headings: &[&str], rows: &Markup) -> Markup {
+pub fn table(headings: &[&str], rows: &Html) -> Html {
     html! {
         div.scroll { table {
             thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
@@ -67,7 +67,7 @@ pub fn table(headings: &[&str], rows: &Markup) -> Markup {
 
 /// Returns a whole document. Control characters are made visible, so that a name cannot reverse the text around it.
 #[must_use]
-pub fn document(title: &str, head: &Markup, body: &Markup) -> String {
+pub fn document(title: &str, head: &Html, body: &Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -85,23 +85,23 @@ pub fn document(title: &str, head: &Markup, body: &Markup) -> String {
 
 /// Returns a report: a document that needs no other file.
 #[must_use]
-pub fn report(title: &str, content: &Markup) -> String {
+pub fn report(title: &str, content: &Html) -> String {
     standalone_page(title, "report", None, content)
 }
 
 /// Returns a document like [`report`], which the browser loads again every `refresh_seconds`.
 #[must_use]
-pub fn live_page(title: &str, refresh_seconds: u64, content: &Markup) -> String {
+pub fn live_page(title: &str, refresh_seconds: u64, content: &Html) -> String {
     standalone_page(title, "watch", Some(refresh_seconds), content)
 }
 
 /// Returns a page that needs no other file, and may load none. `kind` is shown in its header, and
 /// `refresh_seconds` makes the browser reload it.
-fn standalone_page(title: &str, kind: &str, refresh_seconds: Option<u64>, content: &Markup) -> String {
+fn standalone_page(title: &str, kind: &str, refresh_seconds: Option<u64>, content: &Html) -> String {
     let head = html! {
         @if let Some(seconds) = refresh_seconds { meta http-equiv="refresh" content=(seconds); }
         meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
-        style { (PreEscaped(STYLE_SHEET)) }
+        style { (Html::from_already_escaped_const(STYLE_SHEET)) }
     };
     let body = html! {
         header.bar { span.brand { "quorate" } span.muted { (kind) } }

@@ -408,9 +408,8 @@ fn is_doubtful(sides: [RaceSide<'_>; 2], search: RaceSearchOptions) -> bool {
 /// show.
 fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let run = access.run;
-    let version = |word, version: Option<&str>| {
-        version.map(|version| format!(" {word} version {version}")).unwrap_or_default()
-    };
+    let version =
+        |word, version: Option<&str>| version.map_or_default(|version| format!(" {word} version {version}"));
     let starts = if run.start_time().is_some() { "starts" } else { "is first seen" };
     hazard.add_timeline_entry(
         access.from,

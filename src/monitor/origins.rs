@@ -269,7 +269,7 @@ impl Origins {
     /// Returns the sources for which a client has sent data.
     #[must_use]
     pub fn sources_of_client(&self, client: &RequestOrigin) -> BTreeSet<SourceId> {
-        self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
+        self.clients.get(client).map_or_default(|sent| sent.sources.clone())
     }
 
     /// Returns the sources whose data an unreadable request might have contained. If the request's token

@@ -381,7 +381,7 @@ impl Batch {
     /// Sets the unit of the points that follow, until the next context.
     #[doc(hidden)]
     pub fn set_time_unit(&mut self, unit: Option<TimeUnit>) {
-        let current = self.contexts.last().map(|(_, context)| *context).unwrap_or_default();
+        let current = self.contexts.last().map_or_default(|(_, context)| *context);
         if current.unit != unit {
             self.set_context(PointContext { unit, ..current });
         }
@@ -390,7 +390,7 @@ impl Batch {
     /// Sets the instrumentation scope of the points that follow, until the next context.
     #[doc(hidden)]
     pub fn set_scope(&mut self, name: &str, version: &str) {
-        let current = self.contexts.last().map(|(_, context)| *context).unwrap_or_default();
+        let current = self.contexts.last().map_or_default(|(_, context)| *context);
         self.set_context(PointContext {
             scope: crate::SenderId::from_hash((name, version)).shortened(),
             ..current

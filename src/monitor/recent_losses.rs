@@ -131,7 +131,7 @@ impl RecentLosses {
 
     /// Records that the replica was not listening until `until`.
     pub(crate) fn record_downtime(&mut self, until: UnixMillis) {
-        let awaited = self.downtime.take().map(|earlier| earlier.awaited).unwrap_or_default();
+        let awaited = self.downtime.take().map_or_default(|earlier| earlier.awaited);
         self.downtime = Some(Downtime { until, awaited, affects_all: true });
     }
 

@@ -160,12 +160,10 @@ impl Runs {
         self.0.iter()
     }
 
-    #[must_use]
     pub fn automatic(&self) -> impl DoubleEndedIterator<Item = &Run> + Clone {
         self.iter().filter(|run| run.is_automatic())
     }
 
-    #[must_use]
     pub fn automatic_successes(&self) -> impl DoubleEndedIterator<Item = &Run> + Clone {
         self.automatic().filter(|run| run.succeeded_at().is_some())
     }

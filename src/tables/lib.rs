@@ -51,7 +51,7 @@ const MAX_TITLE_ROWS: usize = 100;
 const MAX_QUOTED_LINE_CHARACTERS: usize = 40;
 
 /// The separators to try, most common first (TABLE-H2).
-const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
+const SEPARATORS: [u8; 3] = *b",;\t";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}{}: {why}", column.as_ref().map_or_else(String::new, |name| format!(", column {name}")))]

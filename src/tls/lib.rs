@@ -95,7 +95,13 @@ pub fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey
     parse_public_key(certificates?.first()?).ok()
 }
 
-fn crypto_provider() -> Arc<CryptoProvider> {
+/// Returns the algorithms for all of quorate's TLS connections. They have no post-quantum key exchange.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "the alternative, AWS-LC, is a large C library, and the digests use ring anyway"
+)]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

@@ -271,7 +271,7 @@ fn list_other_load_errors(fleet: &Fleet) -> impl Iterator<Item = &LoadError> {
 fn describe_outage(engine: EngineType, component: &Component, now: UnixMillis) -> EngineProblem {
     let Component { name, is_scheduler, is_needed, last_heartbeat, .. } = *component;
     let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);
-    let since = last_heartbeat.map(|last| format!(" since {}", format_past(last, now))).unwrap_or_default();
+    let since = last_heartbeat.map_or_default(|last| format!(" since {}", format_past(last, now)));
     let effect =
         if is_scheduler { "; no run starts, and this time does not count against any pipeline" } else { "" };
     EngineProblem {

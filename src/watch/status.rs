@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -159,7 +159,7 @@ impl WatchStatus {
 
     /// Renders the banners at the top of the watcher's web page: the overall state, faults of engines, and
     /// remarks.
-    pub(crate) fn to_html(&self) -> Markup {
+    pub(crate) fn to_html(&self) -> Html {
         // The incidents are sorted worst first.
         let worst = self.incidents.first().map(|incident| incident.level);
         let is_well = self.is_healthy() && !self.destinations.is_empty();

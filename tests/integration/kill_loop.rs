@@ -122,7 +122,6 @@ fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Stateme
     (statements, stored)
 }
 
-#[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
     let mut statements = Statements::new(committee);
     statements.check_recording(wire);
@@ -186,7 +185,6 @@ fn force_view_change(cluster: &mut DevTestCluster) {
 
 /// Kills replicas at random moments, and checks that none equivocates and that no acknowledged request is
 /// lost. The recorded traffic must contain a signed statement of each of the given `kinds`.
-#[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn run_kill_loop(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS")
         .ok()

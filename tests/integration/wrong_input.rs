@@ -202,7 +202,6 @@ fn errors_for_broken_documents_and_recordings_name_the_input() {
     );
 }
 
-#[expect(clippy::print_stderr, reason = "the test output should show what was skipped")]
 fn print_skip_reason(why: &str) {
     eprintln!("skipped: {why}");
 }

@@ -256,7 +256,7 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
             let closed = monitor.close(window).ok();
             let is_whole = closed.as_ref().is_some_and(|closed| closed.unseen.is_empty());
             let unheard = if is_whole { UnconfirmedSources::Nobody } else { UnconfirmedSources::Anybody };
-            let mut summary = closed.map(|closed| closed.summary).unwrap_or_default();
+            let mut summary = closed.map_or_default(|closed| closed.summary);
             if index == 0 {
                 outcome.events = outcome.events.plus(count_events(&summary));
             }

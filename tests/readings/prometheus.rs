@@ -100,7 +100,7 @@ impl Prometheus {
         let samples = response["data"]["result"][0]["values"].as_array().into_iter().flatten();
         let samples = samples.filter_map(|sample| {
             let value: f64 = sample[1].as_str()?.parse().ok()?;
-            Some((sample[0].as_i64()? * 1_000 - origin, value)).filter(|_| value.is_finite())
+            value.is_finite().then_some((sample[0].as_i64()? * 1_000 - origin, value))
         });
         samples.collect()
     }

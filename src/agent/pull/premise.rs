@@ -68,7 +68,7 @@ impl Tally {
     fn result(&self) -> ServedPremise {
         let agreed = most_frequent(&self.premises, Clone::clone).filter(|(_, count)| *count >= self.needed);
         ServedPremise {
-            premise: agreed.map(|(premise, _)| premise.clone()).unwrap_or_default(),
+            premise: agreed.map_or_default(|(premise, _)| premise.clone()),
             has_gone: self.gone >= self.needed,
         }
     }

@@ -65,7 +65,8 @@ impl LinearTrend {
         self.values_in_block = 0;
         // Merge neighbouring blocks, so that a bounded number of them covers the whole history.
         if self.means.len() == MAX_BLOCKS {
-            self.means = self.means.chunks_exact(2).map(|pair| 0.5 * (pair[0] + pair[1])).collect();
+            let (pairs, _) = self.means.as_chunks();
+            self.means = pairs.iter().map(|[first, second]| 0.5 * (first + second)).collect();
             self.block_size *= 2;
         }
         if self.means.len() >= MIN_BLOCKS {

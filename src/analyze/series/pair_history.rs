@@ -91,8 +91,7 @@ fn is_near_any(pairs: &[ValueMeanPair], pair: ValueMeanPair, grain: f64) -> bool
 fn min_squared_distance(pairs: &[ValueMeanPair], pair: ValueMeanPair) -> Option<f64> {
     const SIMD_WIDTH: usize = 8;
     let mut least = [f64::INFINITY; SIMD_WIDTH];
-    let whole = pairs.chunks_exact(SIMD_WIDTH);
-    let rest = whole.remainder();
+    let (whole, rest) = pairs.as_chunks::<SIMD_WIDTH>();
     for chunk in whole {
         for (least, other) in least.iter_mut().zip(chunk) {
             let squared = pair.squared_distance(*other);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the memory for readings is bounded, whatever the length of the run.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{collections::BTreeMap, ops::Range};
 
 use quorate_documents::{genesis::Genesis, plan::DesiredState};
@@ -69,7 +69,7 @@ impl BacktestCharts {
     }
 
     /// Returns the content of the report, with `summary` above the charts.
-    pub fn render(&self, summary: &Markup) -> Markup {
+    pub fn render(&self, summary: &Html) -> Html {
         // The policies of one target share a chart. A policy without a target gets its own.
         let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
         for (index, policy) in self.genesis.policies.iter().enumerate() {

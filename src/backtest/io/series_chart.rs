@@ -1,6 +1,6 @@
 //! The report of `quorate analyze`: the recording as a chart, with its findings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use quorate_analyze::series::{DetectorVerdict, SeriesSample};
 use quorate_documents::finding::Interval;
@@ -61,7 +61,7 @@ impl RecordingChart {
     }
 
     /// Returns the content of the report, with `summary` as the caption.
-    pub fn render(&self, summary: &str) -> Markup {
+    pub fn render(&self, summary: &str) -> Html {
         let points = self.series.points();
         let period = points.first().map_or(self.end, |first| first.at)..self.end;
         let panels = vec![Panel { caption: html! { (summary) }, plot: Plot::Readings(points, Vec::new()) }];

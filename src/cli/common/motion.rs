@@ -23,7 +23,7 @@ pub(crate) struct MotionSignedEvent {
 impl MotionSignedEvent {
     pub(crate) fn new(motion: Motion, request: Digest, open: Option<OpenMotion>) -> Self {
         let (signed_for, missing) =
-            open.map(|open| (Vec::from_iter(open.signed_for), open.missing)).unwrap_or_default();
+            open.map_or_default(|open| (Vec::from_iter(open.signed_for), open.missing));
         Self { motion, request, signed_for, missing }
     }
 }

@@ -1,7 +1,7 @@
 //! The `--report` flag, which writes a command's results as one HTML page.
 
 use anyhow::{anyhow, ensure};
-use maud::Markup;
+use maud::Html;
 use std::path::{Path, PathBuf};
 
 use crate::{Failure, output::print_error};
@@ -18,7 +18,7 @@ pub(crate) fn parse_report_path(text: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// Writes a report. The notice goes to standard error, because standard output may carry a table.
-pub(crate) fn write_report(path: &Path, title: &str, content: &Markup) -> Result<(), Failure> {
+pub(crate) fn write_report(path: &Path, title: &str, content: &Html) -> Result<(), Failure> {
     std::fs::write(path, quorate_html::report(title, content))
         .map_err(|error| Failure::operation_error(anyhow!("cannot write {}: {error}", path.display())))?;
     print_error(format_args!("wrote the report to {}", path.display()));

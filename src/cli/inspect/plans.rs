@@ -155,7 +155,7 @@ async fn print_plans(
     let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
     let page = fetch_newest(replica.clone(), query, max_entries).await;
     // Errors are ignored, because a replica of an earlier release serves no history.
-    let history = page.map(|page| page.entries).unwrap_or_default();
+    let history = page.map_or_default(|page| page.entries);
     for envelope in plans {
         let mut line = LoggedPlanLine::from_envelope(envelope, roots)?;
         line.results = PlanResults::from_history(&history, line.digest);

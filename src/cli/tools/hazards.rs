@@ -64,7 +64,7 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
     }
     let LineageRecording { events, skipped, .. } = recording;
     if events.is_empty() {
-        let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
+        let why = skipped.iter().next().map_or_default(|first| format!(" ({})", first.example));
         let failure = Failure::operation_error(anyhow!("the input contains no OpenLineage run event{why}"));
         return Err(
             failure.with_hint("record events with OpenLineage's file transport, as docs/hazards.md shows")

@@ -91,7 +91,7 @@ pub(super) fn check_witnesses(
     source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
     let refused = |message: String| source.error(written.clone(), message);
-    let names = policy.action.as_ref().map(|action| action.witnesses.as_slice()).unwrap_or_default();
+    let names = policy.action.as_ref().map_or_default(|action| action.witnesses.as_slice());
     if names.len() > MAX_WITNESSES {
         return Err(refused(format!(
             "a policy can have at most {MAX_WITNESSES} witnesses (other policies, listed in `witness`, \

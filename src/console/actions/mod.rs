@@ -14,7 +14,7 @@ use axum::{
     http::StatusCode,
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
@@ -209,7 +209,7 @@ fn with_stop_details(
 
 /// Builds the confirmation page, with what the operator has already `entered`, and a `problem` with the last
 /// attempt.
-fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {
+fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Html) -> Page {
     let is_stop = offer.choices.iter().any(|choice| matches!(choice.request, OperatorAction::Stop { .. }));
     // A stop's reason and end need rules 3. They are offered unless the cluster is known to have older rules.
     let has_old_rules =

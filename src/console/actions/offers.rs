@@ -3,7 +3,7 @@
 //! Invariant: an offer is built from verified documents and from what f + 1 replicas confirm now, never from the
 //! console's last view or from the browser's input.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -57,7 +57,7 @@ enum Kind {
 
 pub(super) struct Offer {
     pub(super) title: String,
-    pub(super) content: Markup,
+    pub(super) content: Html,
     pub(super) choices: Vec<Choice>,
     /// The address of the page to return to.
     pub(super) back: String,
@@ -124,7 +124,7 @@ impl Offer {
     pub(super) fn digest(&self, context: &Context) -> Digest {
         let requests = Vec::from_iter(self.choices.iter().map(|choice| (choice.label, &choice.request)));
         let requests = serde_json::to_string(&requests).expect("a request has a JSON form");
-        let maud::PreEscaped(content) = &self.content;
+        let content = self.content.clone().into_string();
         Digest::of_value(&(&self.title, content, requests, context.operator().map(|me| &me.name)))
     }
 }
@@ -198,7 +198,7 @@ async fn resume(
 }
 
 /// Marks what f + 1 replicas agree on. How many more do varies between requests, so it is left out.
-fn confirmed() -> Markup {
+fn confirmed() -> Html {
     html! { span.trust { "confirmed" } }
 }
 
@@ -335,7 +335,7 @@ fn policy_change_choice(
 }
 
 /// Renders the differences and the coverage report of a change, with a colour for each kind of line.
-fn colored_diff(change: &PolicyChange) -> Markup {
+fn colored_diff(change: &PolicyChange) -> Html {
     let class_of_line = |line: &str| match line.chars().next() {
         Some('+') => Some("good"),
         Some('-') => Some("bad"),

@@ -1,7 +1,7 @@
 //! The committee: replicas, owners, the fault margin, links, standing, evidence and epochs.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     agreement::Agreement,
@@ -32,7 +32,7 @@ pub(crate) async fn show(context: Context) -> Response {
 
 /// Returns the notice about the margin, which is how many more crashed (`failures`) or Byzantine (`liars`)
 /// replicas the committee tolerates. It is empty if the replicas report no margin.
-fn margin_notice(context: &Context, agreement: &Agreement) -> Markup {
+fn margin_notice(context: &Context, agreement: &Agreement) -> Html {
     let Some(margin) = &agreement.status.margin else { return html! {} };
     let tone = match margin.failures.min(margin.liars) {
         ..0 => Tone::Bad, // More replicas are faulty than the committee tolerates.
@@ -44,7 +44,7 @@ fn margin_notice(context: &Context, agreement: &Agreement) -> Markup {
 
 /// Returns the card that lists the root's replicas, each with its standing and conduct if the replicas report
 /// them.
-fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
+fn members(context: &Context, agreement: Option<&Agreement>) -> Html {
     let root = context.link.roots.newest_root();
     let conduct = agreement.and_then(|agreement| agreement.status.conduct.as_ref());
     // Returns a replica's conduct, and whether sanctions against it are enforced or only reported.
@@ -89,7 +89,7 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
 
 /// Returns a table of what each replica reports about itself. None of it is verified, so its lists are cut
 /// short.
-fn claims(view: &View) -> Markup {
+fn claims(view: &View) -> Html {
     const MAX_PEERS: usize = 16;
     const MAX_REASONS: usize = 3;
     let peer_badges = |status: &StatusSnapshot| {
@@ -123,7 +123,7 @@ fn claims(view: &View) -> Markup {
 }
 
 /// Returns the card that lists the proofs of misbehaviour on which the replicas agree.
-fn evidence(agreement: Option<&Agreement>) -> Markup {
+fn evidence(agreement: Option<&Agreement>) -> Html {
     let content = match agreement.map(|agreement| &agreement.status.evidence[..]) {
         None => empty("No replica answers."),
         Some([]) => empty("No replica has been proven to break a rule."),
@@ -139,7 +139,7 @@ fn evidence(agreement: Option<&Agreement>) -> Markup {
 }
 
 /// Returns the card that lists the newest roots.
-fn epochs(context: &Context) -> Markup {
+fn epochs(context: &Context) -> Html {
     /// An expiry from this time on (about the year 6400) is shown as "never".
     const FAR_FUTURE_MS: u64 = 1 << 47;
     const MAX_ROOTS: usize = 20;

@@ -4,7 +4,7 @@ use axum::{
     extract::{Query, rejection::QueryRejection},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{
@@ -134,8 +134,8 @@ async fn sections(
     DetailQuery { name, span }: &DetailQuery,
     policies: &[&Policy],
     row: Option<&TargetStatus>,
-    facts: &Markup,
-) -> Markup {
+    facts: &Html,
+) -> Html {
     let filter = [(kind, name.clone())];
     let (chart, reasons, history) = tokio::join!(
         timeline(context, policies, row, *span),
@@ -148,7 +148,7 @@ async fn sections(
     html! {
         (card("Timeline", &period_buttons, &chart))
         div.columns {
-            (card("Why", &html! {}, &or_failure(reasons.as_ref().map(Markup::clone))))
+            (card("Why", &html! {}, &or_failure(reasons.as_ref().map(Html::clone))))
             (card("Details", &html! {}, facts))
         }
         (card("History", &html! {}, &or_failure(history.as_ref().map(|history| history.table(MAX_ENTRIES, "Nothing has happened yet.")))))
@@ -156,7 +156,7 @@ async fn sections(
 }
 
 /// Returns the buttons to review a target's plan, resume it or stop it. A read-only console has none.
-pub(super) fn buttons(context: &Context, row: &TargetStatus) -> Markup {
+pub(super) fn buttons(context: &Context, row: &TargetStatus) -> Html {
     let link = |action: &str| address("confirm", &[("action", action), ("target", row.target.as_str())]);
     // A resume also clears a conflict or a backoff.
     let may_resume = !row.stopped_by.is_empty() || row.contested.is_some() || row.backoff_until_ms.is_some();
@@ -168,7 +168,7 @@ pub(super) fn buttons(context: &Context, row: &TargetStatus) -> Markup {
 }
 
 /// Returns a notice for each stop and proposal of a target.
-fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Markup {
+fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Html {
     let proposals = loaded
         .view
         .proposals
@@ -189,7 +189,7 @@ fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Markup {
 }
 
 /// Returns a target's state, limits, owner and newest plan as a definition list.
-fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Markup {
+fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Html {
     let heads = loaded.view.heads.as_ref();
     html! { dl.facts {
         dt { "State" } dd { @if let Some(state) = row.state { (state) } @else { "not reported by an agent" } }
@@ -207,7 +207,7 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Mark
 
 /// Fetches why each of `policies` does or does not act, as `quorate why` shows it. With more than two
 /// policies, only the first has its steps listed.
-async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, ClientError> {
+async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Html, ClientError> {
     let past_time = None; // Explain the present.
     let ask = |replica| fetch_all(replica, name.to_owned(), past_time);
     let answers = context.responding().replicas.ask_all(ask, std::collections::BTreeMap::is_empty).await?;
@@ -223,7 +223,7 @@ async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<
 }
 
 /// Renders the explanation of one policy, and its steps if `shows_steps` is set.
-fn reason(context: &Context, line: &WhyLine<'_>, shows_steps: bool) -> Markup {
+fn reason(context: &Context, line: &WhyLine<'_>, shows_steps: bool) -> Html {
     let Explanation { policy, summary, until_ms, next, steps, .. } = line.explanation;
     let tone = |state: StepState| match state {
         StepState::Blocked => Tone::Bad,

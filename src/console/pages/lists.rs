@@ -4,7 +4,7 @@ use axum::{
     extract::{Query, rejection::QueryRejection},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,7 @@ impl ListQuery {
         filters: Filters,
         headings: &[&str],
         rows: &[T],
-        render_row: impl Fn(&T) -> Markup,
+        render_row: impl Fn(&T) -> Html,
     ) -> Page {
         let path = title.to_lowercase();
         let (shown, links) = paged(rows, self.page, &path, &[("q", &self.q), ("show", &self.show)]);

@@ -1,7 +1,7 @@
 //! The overview: health, problems with their next step, what waits for the operator, and recent activity.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     context::{Context, Loaded, Page},
@@ -83,7 +83,7 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
 }
 
 /// Returns the card with the first items that wait for a signature.
-async fn review_card(context: &Context, loaded: Loaded<'_>) -> Markup {
+async fn review_card(context: &Context, loaded: Loaded<'_>) -> Html {
     let mut waiting = items_to_review(loaded, context.operator());
     let listed_count = waiting.len().min(MAX_LISTED);
     describe_changes(context, loaded, &mut waiting[..listed_count]).await;
@@ -119,7 +119,7 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
 }
 
 /// Returns the list of problems, each with its next step.
-fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Markup {
+fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Html {
     // Returns the number of replicas that report a problem, or `None` if no agreement can be expected.
     let reported_by = |cause: &Problem| {
         // A line borrows its problems from `health`, except those that the console has added.
@@ -164,7 +164,7 @@ fn next_page(line: &ProblemLine<'_>) -> String {
 
 /// Returns the tiles that count ready replicas, targets and firing policies, and a notice that names those
 /// policies.
-fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> Markup {
+fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> Html {
     let status = &agreement.status;
     let ready = view
         .statuses
@@ -173,7 +173,7 @@ fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> 
         .count();
     let stopped = status.targets.iter().filter(|row| !row.stopped_by.is_empty()).count();
     let firing = Vec::from_iter(firing_policies(status));
-    let tile = |link: &str, name: &str, value: String, note: Markup| {
+    let tile = |link: &str, name: &str, value: String, note: Html| {
         html! { a.card href=(link) { small { (name) } b { (value) } small { (note) } } }
     };
     let quorum = context.link.roots.newest_root().committee().size().quorum();

@@ -11,7 +11,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{missing, parameters};
@@ -40,7 +40,7 @@ pub(crate) struct Entered {
 }
 
 /// Returns the section about pipelines and whether all are well, if the team has a watcher.
-pub(super) async fn section(context: &Context) -> Option<(Markup, bool)> {
+pub(super) async fn section(context: &Context) -> Option<(Html, bool)> {
     let pipelines = match context.console.watcher.as_ref()?.fetch().await {
         Ok(pipelines) => pipelines,
         Err(error) => {
@@ -81,7 +81,7 @@ fn headline(Pipelines { engines, incidents }: &Pipelines) -> (Tone, String) {
 }
 
 /// Returns an incident's list item, with links to its remedy policies and to the engine.
-fn describe(context: &Context, incident: &Incident) -> Markup {
+fn describe(context: &Context, incident: &Incident) -> Html {
     let policies = context.loaded().map_or(&[][..], |loaded| &loaded.genesis.policies);
     let remedies = policies
         .iter()

@@ -6,7 +6,7 @@ use axum::{
     extract::{Query, rejection::QueryRejection},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
@@ -125,7 +125,7 @@ pub(crate) async fn plan_cards(
     context: &Context,
     certified: &Certified<Plan>,
     signer_names: SignerNames,
-) -> Markup {
+) -> Html {
     let plan = certified.document();
     let cluster = context.responding().cluster(QUERY_TIMEOUT);
     let cause = {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: if enough replicas answer, only what enough of them agree on is drawn.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -89,7 +89,7 @@ pub(super) async fn timeline(
     policies: &[&Policy],
     row: Option<&TargetStatus>,
     span: Span,
-) -> Markup {
+) -> Html {
     let Ok(loaded) = context.loaded() else { return html! {} };
     let step_ms = chart_step_ms(span, loaded.genesis.parameters.window);
     let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
@@ -97,7 +97,7 @@ pub(super) async fn timeline(
 
     let subject = match row {
         Some(row) => ("target", row.target.to_string()),
-        None => ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
+        None => ("policy", policies.first().map_or_default(|policy| policy.name.clone())),
     };
     let filter = [subject, ("since", period.start.as_millis().to_string())];
     let readings = reading_panels(context, policies, &period, step_ms);

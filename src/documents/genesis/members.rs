@@ -240,6 +240,10 @@ impl Genesis {
             || signed.templates().iter().flat_map(|template| &signed.policies[template.places.clone()]);
         let policy_selectors = signed.policies.iter().flat_map(Policy::selectors);
         let target_selectors = signed.targets.iter().flat_map(|target| &target.seen);
+        #[expect(
+            clippy::mutable_key_type,
+            reason = "a selector's only mutable part is a cache, which comparisons never read"
+        )]
         let selectors: BTreeSet<_> = policy_selectors.chain(target_selectors).collect();
         NeededSpace {
             instances: instances().count(),
@@ -258,6 +262,10 @@ impl Genesis {
         let members = pattern.max_members as usize;
         let mut largest = pattern.stand_in();
         largest.id = TargetId::new("x".repeat(MAX_GENERATED_ID_BYTES)).expect("the length is allowed");
+        #[expect(
+            clippy::mutable_key_type,
+            reason = "a selector's only mutable part is a cache, which comparisons never read"
+        )]
         let mut selectors = BTreeSet::new();
         for template in self.templates_for(pattern) {
             let instance = template.instantiate(&largest, template_names);

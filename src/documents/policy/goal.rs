@@ -98,6 +98,10 @@ impl Goal {
     pub fn check_settings(&self) -> Result<(), &'static str> {
         let series =
             [self.work.as_ref(), self.completions.as_ref(), Some(&self.backlog), self.running.as_ref()];
+        #[expect(
+            clippy::mutable_key_type,
+            reason = "a selector's only mutable part is a cache, which comparisons never read"
+        )]
         let mut selectors = BTreeSet::new();
         // `insert` returns false for a selector that was already added.
         let is_reused = !series.into_iter().flatten().all(|indicator| selectors.insert(&indicator.selector));

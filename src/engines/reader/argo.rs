@@ -341,7 +341,7 @@ fn find_start_of_debt(
         Some(oldest_success) => oldest_success,
         // No run has ever succeeded, so every due time counts.
         None if has_only_failed => UnixMillis::ZERO,
-        None => cron.status.last_scheduled_time.map(|time| time.0).unwrap_or_default(),
+        None => cron.status.last_scheduled_time.map_or_default(|time| time.0),
     }
 }
 

@@ -202,7 +202,7 @@ pub(super) fn listed_history(pipeline: &Definition) -> Read<'_, History> {
         let error = RequestError::UnknownSchedule(pipeline.schedule.clone().unwrap_or_default());
         return Box::pin(std::future::ready(Err(error)));
     }
-    let runs = pipeline.listed_runs.as_ref().map(|listed| listed.runs.clone()).unwrap_or_default();
+    let runs = pipeline.listed_runs.as_ref().map_or_default(|listed| listed.runs.clone());
     answer(History { runs, ..History::default() })
 }
 

@@ -345,7 +345,7 @@ pub(super) fn is_due_at(timetables: &[Timetable], time: UnixMillis) -> bool {
 
 /// Adds a missed run for each due time from `after` to `until` that has neither a record nor a later success.
 fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: UnixMillis, until: UnixMillis) {
-    let last_success = records.runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+    let last_success = records.runs.automatic_successes().next_back().map_or_default(|run| run.due);
     let start = after.max(last_success).max(records.created.unwrap_or_default());
     // Only the first `MISSED_RUNS` are added. A resume or a manual success excuses the missed runs before it,
     // so the first ones after each of those are needed too.

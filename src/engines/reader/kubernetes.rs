@@ -170,7 +170,7 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     // Missed runs count only from the oldest success that is kept: manual successes can push the automatic
     // ones out of the history.
     let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some());
-    let after = oldest_success.map(|run| run.due).unwrap_or_default();
+    let after = oldest_success.map_or_default(|run| run.due);
     Definition {
         is_paused: spec.suspend,
         schedule: Some(describe_schedule(&spec.schedule, spec.time_zone.as_deref())),

@@ -81,7 +81,7 @@ fn local_problems(replica: &str, problems: &[Problem]) -> Vec<MergedProblem> {
 fn unconfirmed_claims(replica: &str, claims: &[&Problem], merged: &[MergedProblem]) -> Problem {
     let subject = Subject::Replica(replica.to_owned());
     let describe = |claim: &&Problem| {
-        let detail = claim.details.first().map(|detail| format!(" ({detail})")).unwrap_or_default();
+        let detail = claim.details.first().map_or_default(|detail| format!(" ({detail})"));
         quote(replica, &format!("{}{detail}", claim.headline(None)))
     };
     let mut problem = Problem::new(ProblemKind::Unconfirmed, subject.clone(), "");

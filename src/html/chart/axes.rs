@@ -1,6 +1,6 @@
 //! The time axis and the value axis: positions, ticks and their labels.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::ops::Range;
 
 use quorate_explain::text::format_date;
@@ -49,7 +49,7 @@ impl TimeAxis {
     }
 
     /// Draws the axis with ticks at round times.
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         const MINUTE_MS: u64 = 60_000;
         const HALF_DAY_MS: u64 = 12 * 60 * MINUTE_MS;
         const DAY_MS: u64 = 2 * HALF_DAY_MS;
@@ -122,7 +122,7 @@ impl ValueAxis {
     }
 
     /// Returns a plot with this axis. `paths` are stretched to its width, and `overlay` is not.
-    pub(super) fn render(&self, description: &str, paths: &Markup, overlay: &Markup) -> Markup {
+    pub(super) fn render(&self, description: &str, paths: &Html, overlay: &Html) -> Html {
         html! {
             svg.plot height=(self.height) role="img" aria-label=(description) {
                 @for value in (0..=self.steps).map(|tick| self.bottom + f64::from(tick) * self.step) {

@@ -1,6 +1,6 @@
 //! Draws a reading as a line within its interval, with its thresholds.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::fmt::Write as _;
 
 use super::{
@@ -19,12 +19,7 @@ const LABEL_WIDTH_PERCENT: f64 = 20.0;
 
 /// Draws the readings as a line within a band, with thresholds and tooltips. `mark_lines` are drawn across
 /// the plot.
-pub(super) fn render(
-    points: &[Point],
-    thresholds: &[Threshold],
-    time: &TimeAxis,
-    mark_lines: &Markup,
-) -> Markup {
+pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis, mark_lines: &Html) -> Html {
     let Some(last) = points.last() else {
         return html! { p.empty { "No readings in this period." } };
     };
@@ -63,7 +58,7 @@ pub(super) fn render(
 
 /// Draws a line through the medians, and a band from the lower to the upper bounds. Both are interrupted
 /// where readings are missing.
-fn render_line_and_band(points: &[Point], time: &TimeAxis, axis: &ValueAxis) -> Markup {
+fn render_line_and_band(points: &[Point], time: &TimeAxis, axis: &ValueAxis) -> Html {
     let mut line = String::new();
     let mut band = String::new();
     for run in runs(points) {
@@ -110,7 +105,7 @@ fn runs(points: &[Point]) -> impl Iterator<Item = &[Point]> {
 
 /// Draws the lines at which the symptom starts and ends. The second has a label only if it does not overlap
 /// the first.
-fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Markup {
+fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Html {
     let Threshold { period, starts_at, ends_at } = threshold;
     // Near the right edge, a label is right-aligned so that it is not cut off.
     let is_near_right_edge = time.width(&(period.start..time.period.end)) < LABEL_WIDTH_PERCENT;

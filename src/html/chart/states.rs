@@ -1,6 +1,6 @@
 //! Draws a target's states: numbers as steps, and other states as labelled bands.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::ops::Range;
 
 use super::axes::{TimeAxis, ValueAxis};
@@ -11,7 +11,7 @@ use quorate_types::UnixMillis;
 const HEIGHT: f64 = 90.0;
 
 /// Draws each state until the next one starts. `mark_lines` are drawn across a plot of numbers.
-pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, mark_lines: &Markup) -> Markup {
+pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, mark_lines: &Html) -> Html {
     let spans = to_spans(states, time.period.end);
     let Some((_, last)) = spans.last() else {
         return html! { p.empty { "No agent has reported the target's state." } };
@@ -42,7 +42,7 @@ fn to_spans(states: &[(UnixMillis, DesiredState)], end: UnixMillis) -> Vec<State
 }
 
 /// Draws states without a number, such as paused, as labelled bands.
-fn render_bands(spans: &[StateSpan], time: &TimeAxis, description: &str) -> Markup {
+fn render_bands(spans: &[StateSpan], time: &TimeAxis, description: &str) -> Html {
     html! {
         svg.plot height="26" role="img" aria-label=(description) {
             @for (index, (span, state)) in spans.iter().enumerate() {
@@ -63,8 +63,8 @@ fn render_steps(
     numbers: &[f64],
     time: &TimeAxis,
     description: &str,
-    mark_lines: &Markup,
-) -> Markup {
+    mark_lines: &Html,
+) -> Html {
     let smallest_step = 1.0; // The states are whole numbers.
     let axis = ValueAxis::new(numbers.iter().copied(), HEIGHT, smallest_step);
     // Each state is a horizontal segment (`H`), and a line (`L`) joins it to the next.
@@ -90,6 +90,6 @@ fn percent_width(span: &Range<UnixMillis>, time: &TimeAxis) -> String {
     format!("{:.2}%", time.width(span))
 }
 
-fn tooltip(start: UnixMillis, state: DesiredState) -> Markup {
+fn tooltip(start: UnixMillis, state: DesiredState) -> Html {
     html! { title { (state) " from " (format_date(start)) } }
 }

@@ -236,8 +236,8 @@ pub(super) fn decode_body<T: BorshDeserialize>(body: &[u8]) -> Result<T, Evidenc
     borsh::from_slice(body).map_err(|_| EvidenceError::NoStatement)
 }
 
+// These bodies have every signed field, even an unused one, so that no other bytes are accepted.
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct VoteStatementBody {
     view: View,
     height: Height,
@@ -245,7 +245,6 @@ struct VoteStatementBody {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct ProposalStatementBody {
     view: View,
     block: Digest,
@@ -253,21 +252,18 @@ struct ProposalStatementBody {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct TimeoutStatementBody {
     view: View,
     high_qc_view: View,
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct ViewChangeStatementBody {
     view: View,
     certificates: Digest,
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct EndorsementStatementBody {
     kind: EndorsedDocumentKind,
     number: u64,
@@ -276,7 +272,6 @@ struct EndorsementStatementBody {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct CheckpointStatementBody {
     height: Height,
     view: View,
@@ -285,7 +280,6 @@ struct CheckpointStatementBody {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct ConductStatementBody {
     observer: ReplicaIndex,
     window: WindowIndex,

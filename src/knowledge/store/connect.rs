@@ -481,7 +481,7 @@ async fn describe_lock_holder(connection: &mut PgConnection) -> Result<String, C
     .map_err(StatementError::error_mapper_for_table("pg_locks"))?;
     let Some(session) = session else { return Ok("a process that has just exited".to_owned()) };
     let name = if session.name.is_empty() { "another process" } else { &session.name };
-    let since = session.since.map(|since| format!(", since {since} UTC")).unwrap_or_default();
+    let since = session.since.map_or_default(|since| format!(", since {since} UTC"));
     Ok(format!("{name} (session {} from {}{since})", session.pid, session.from))
 }
 

@@ -128,7 +128,7 @@ pub fn identify_client(headers: &HeaderMap, extensions: &Extensions) -> RequestO
 /// way as any other client.
 #[must_use]
 pub fn direct_client(extensions: &Extensions) -> RequestOrigin {
-    RequestOrigin::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
+    RequestOrigin::Direct(extensions.get().map_or_default(|ClientName(name)| name.to_string()))
 }
 
 /// A guard that records a request's samples as lost when it is dropped, unless it was disarmed. This covers a

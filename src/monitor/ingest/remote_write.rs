@@ -162,7 +162,7 @@ pub(crate) fn decode(
 
 /// A parse error in a remote write body, with its position.
 #[derive(Debug, thiserror::Error)]
-#[error("{}byte {byte} after decompression: {why}", series.map(|n| format!("series {n}, ")).unwrap_or_default())]
+#[error("{}byte {byte} after decompression: {why}", series.map_or_default(|n| format!("series {n}, ")))]
 struct RemoteWriteError {
     /// The 1-based index of the series that contains the error.
     series: Option<usize>,

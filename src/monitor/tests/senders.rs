@@ -456,7 +456,7 @@ fn a_counter_is_reported_with_its_unit_of_time_unless_its_points_state_different
         [export(0, unit), export(1, None), export(2, unit)],
         [unit, Some(TimeUnit::Mixed), Some(TimeUnit::Mixed)]
     );
-    let seconds = |window| Some(TimeUnit::Seconds).filter(|_| window % 2 == 1);
+    let seconds = |window| (window % 2 == 1).then_some(TimeUnit::Seconds);
     assert_eq!((3..40).map(|window| export(window, seconds(window))).last(), Some(Some(TimeUnit::Seconds)));
 }
 

@@ -137,7 +137,7 @@ fn warning_for_trend(
             format!("{what} {} ms, usually {} ms", current / MICROS_PER_MILLI, usual / MICROS_PER_MILLI)
         })
     };
-    let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
+    let peer = peer.map_or_default(|peer| peer.to_string());
     match kind {
         VitalKind::CommitTime => slower("consensus has slowed down: a commit takes".to_owned()),
         VitalKind::RoundTrip => slower(format!("the link to {peer} has slowed down: a round trip takes")),

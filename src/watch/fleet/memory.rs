@@ -204,7 +204,7 @@ fn list_lost_due_times(entry: &Entry, verdict: &Verdict) -> BTreeSet<UnixMillis>
         return BTreeSet::new();
     }
     let records = &entry.records;
-    let last_success = records.runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+    let last_success = records.runs.automatic_successes().next_back().map_or_default(|run| run.due);
     let since_success =
         records.runs.iter().filter(|run| run.trigger == Trigger::Schedule && run.due > last_success);
     let is_lost = |run: &&Run| {

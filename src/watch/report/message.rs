@@ -209,8 +209,7 @@ impl EngineMessages<'_> {
         message.errors.extend(error);
         message.action = describe_action(entry, noun);
         let name = name_for_command(name);
-        let command =
-            fleet.command(entry, run).map(|command| format!(" `{command}` shows it.")).unwrap_or_default();
+        let command = fleet.command(entry, run).map_or_default(|command| format!(" `{command}` shows it."));
         message.next = format!(
             "{}{command} `quorate why {name}` shows its last runs.",
             next_step(entry, self.name.engine)

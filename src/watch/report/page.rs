@@ -2,7 +2,7 @@
 //!
 //! Invariant: a run's state shows in its shape and its label as well as in its colour.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{PipelineReport, Report, status_word};
 use quorate_explain::text::{format_count, format_date, format_elapsed};
@@ -14,12 +14,12 @@ const STRIP_RUNS: usize = 20;
 
 impl Report<'_> {
     #[must_use]
-    pub fn to_html(&self) -> Markup {
+    pub fn to_html(&self) -> Html {
         self.to_capped_html(usize::MAX)
     }
 
     /// Renders every pipeline that pages or warns, and others until there are `limit` in all.
-    pub(crate) fn to_capped_html(&self, limit: usize) -> Markup {
+    pub(crate) fn to_capped_html(&self, limit: usize) -> Html {
         // The pipelines are sorted worst first.
         let shown = self.pipelines.iter().take(limit.max(self.summary.page + self.summary.warning));
         let omitted = self.pipelines.len() - shown.len();
@@ -56,7 +56,7 @@ impl Report<'_> {
         }
     }
 
-    fn problem_card(&self, pipeline: &PipelineReport<'_>) -> Markup {
+    fn problem_card(&self, pipeline: &PipelineReport<'_>) -> Html {
         html! {
             section.card {
                 header {
@@ -73,7 +73,7 @@ impl Report<'_> {
     }
 
     /// Renders the notices that would have been sent in the past period, if the report covers one.
-    fn past_card(&self) -> Markup {
+    fn past_card(&self) -> Html {
         let Some(past) = &self.summary.past else { return html! {} };
         let noisiest = self.noisiest();
         let rows = html! {
@@ -100,7 +100,7 @@ impl Report<'_> {
         }
     }
 
-    fn row(&self, pipeline: &PipelineReport<'_>) -> Markup {
+    fn row(&self, pipeline: &PipelineReport<'_>) -> Html {
         let state = if pipeline.status == Status::Well && pipeline.is_paused {
             badge(Tone::Quiet, "paused")
         } else {
@@ -118,7 +118,7 @@ impl Report<'_> {
     }
 
     /// Renders a pipeline's newest runs as a row of small links, oldest first.
-    fn strip(&self, pipeline: &PipelineReport<'_>) -> Markup {
+    fn strip(&self, pipeline: &PipelineReport<'_>) -> Html {
         let runs = pipeline.entry.records.runs.iter();
         let older = runs.len().saturating_sub(STRIP_RUNS);
         html! {

@@ -91,8 +91,7 @@ pub(super) fn describe_expectation(entry: &Entry, engine: EngineType) -> Option<
 fn describe_outlook(verdict: &Verdict) -> String {
     verdict
         .pages_at
-        .map(|at| format!("; without a success, this becomes a page at {}", format_date(at)))
-        .unwrap_or_default()
+        .map_or_default(|at| format!("; without a success, this becomes a page at {}", format_date(at)))
 }
 
 /// Describes the cause of a pipeline's problem, or why it could not be read. Returns `None` if none was
@@ -138,7 +137,7 @@ pub(super) fn describe_blocker(blocker: &Blocker) -> String {
 }
 
 pub(super) fn in_pool(pool: Option<&String>) -> String {
-    pool.map(|pool| format!(" in the pool {pool}")).unwrap_or_default()
+    pool.map_or_default(|pool| format!(" in the pool {pool}"))
 }
 
 pub(super) fn describe_empty_engine(engine: EngineType) -> String {

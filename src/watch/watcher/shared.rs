@@ -189,7 +189,7 @@ impl SharedState {
                 pipelines: summary.as_ref().map(|summary| summary.pipelines),
                 unknown: summary.as_ref().map(|summary| summary.unknown),
                 not_judged: summary.as_ref().map(|summary| summary.manual + summary.ignored),
-                vanished: summary.map(|summary| summary.vanished).unwrap_or_default(),
+                vanished: summary.map_or_default(|summary| summary.vanished),
             }
         };
         WatchStatus {

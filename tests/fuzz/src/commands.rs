@@ -139,8 +139,8 @@ pub fn fuzz_cycle(bytes: &[u8]) {
         assert_eq!(first.plans, second.plans, "equal logs give equal plans");
         for (number, plan) in &first.plans {
             let subject = EndorsementSubject { kind: SubjectKind::Plan, number: *number, of: plan.0.clone() };
-            for from in 1..1 + script.pick(REPLICA_COUNT) {
-                let output = endorsement(subject.clone(), &plan.1, from, &CLUSTER.replicas[from]);
+            for (from, key) in CLUSTER.replicas.iter().enumerate().skip(1).take(script.pick(REPLICA_COUNT)) {
+                let output = endorsement(subject.clone(), &plan.1, from, key);
                 let _ = cycles[0].receive_endorsement(replica_index(from), output);
             }
         }

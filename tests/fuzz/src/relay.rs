@@ -146,7 +146,7 @@ impl QueueModel {
 fn generate_request(script: &mut FuzzScript<'_>) -> QueuedRequest {
     let (client, length) = (["a", "b"].get(script.pick(3)), usize::from(script.read_u8()));
     QueuedRequest {
-        speaker: client.map(|name| QueueClient::from_name(name)).unwrap_or_default(),
+        speaker: client.map_or_default(|name| QueueClient::from_name(name)),
         protocol: IngestProtocol::Otlp,
         content_type: "application/json".to_owned(),
         content_encoding: None,

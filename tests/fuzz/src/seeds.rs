@@ -125,7 +125,7 @@ fn link_seeds() -> Vec<Seed> {
     let run = ConsensusTrace::record_a_few_views(Protocol::default());
     let subject = EndorsementSubject { kind: SubjectKind::Plan, number: 3, of: "pool".to_owned() };
     let endorsement = endorsement(subject, b"1", 1, &CLUSTER.replicas[1]);
-    let first = run.messages.first().map(|(_, bytes)| bytes.clone()).unwrap_or_default();
+    let first = run.messages.first().map_or_default(|(_, bytes)| bytes.clone());
     let pong = LinkFrame::Pong { number: 7, time: UnixMillis::new(START_MS) };
     let sent = [
         LinkFrame::Hello(Greeting {

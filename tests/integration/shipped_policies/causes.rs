@@ -35,8 +35,7 @@ fn cause_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<M
     let mut problems = replica.problems(at.time().plus(WINDOW)).into_iter();
     problems
         .rfind(|problem| matches!(problem.kind, ProblemKind::Symptom | ProblemKind::UntrackedPause))
-        .map(|page| page.cause)
-        .unwrap_or_default()
+        .map_or_default(|page| page.cause)
 }
 
 fn assert_why_contains(replica: &ScenarioReplica, text: &str) {

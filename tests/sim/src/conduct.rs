@@ -73,8 +73,7 @@ pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
         (name.to_owned(), Scenario { faults, ..fault_free_scenario(4, protocol) })
     });
     let adversaries = AdversaryKind::ALL.into_iter().map(move |kind| {
-        let name =
-            kind.to_possible_value().map(|value| format!("`{}`", value.get_name())).unwrap_or_default();
+        let name = kind.to_possible_value().map_or_default(|value| format!("`{}`", value.get_name()));
         let adversaries_report = kind != AdversaryKind::LyingReporter;
         (
             name,

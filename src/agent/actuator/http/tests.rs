@@ -491,7 +491,7 @@ async fn a_response_that_does_not_match_the_request_file_is_reported() {
             .replace("\"/slots\"", "\"/pool/slots\"");
         let text = format!("timeout = \"{timeout}\"\nanswer_bytes = 1000\n{text}");
         let error = http_actuator(&text, &url, directory.path()).read(&plan()).await.expect_err(answer);
-        let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+        let cause = std::error::Error::source(&error).map_or_default(ToString::to_string);
         let reported = format!("{error}: {cause}");
         assert!(reported.contains(message), "{reported}");
         assert!(!reported.contains("token-1"), "{reported}");

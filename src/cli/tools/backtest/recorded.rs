@@ -110,7 +110,7 @@ pub(super) async fn run(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let team = find_team(path)?;
-    let team_policy = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
+    let team_policy = team.as_ref().map_or_default(TeamDirectory::policy);
     let path = path.unwrap_or(&team_policy);
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;

@@ -75,7 +75,7 @@ pub(super) fn print(
 }
 
 /// Returns the totals of the policy file and the warnings, for the top of an HTML report.
-pub(super) fn html_summary(replays: &Replays, outcome: &ReplayOutcome) -> maud::Markup {
+pub(super) fn html_summary(replays: &Replays, outcome: &ReplayOutcome) -> maud::Html {
     let coverage = replays.coverage_warnings();
     maud::html! {
         (NO_REACTION)
@@ -91,7 +91,7 @@ pub(super) fn write_charts(
     path: &Path,
     policy: &Path,
     charts: &BacktestCharts,
-    summary: &maud::Markup,
+    summary: &maud::Html,
 ) -> Result<(), Failure> {
     write_report(path, &format!("Backtest of {}", file_name(policy)), &charts.render(summary))
 }

@@ -93,7 +93,7 @@ pub(super) fn find_load_error(dag: &ListedDag, errors: Option<&[ImportError]>) -
     }
     let paths = Vec::from_iter(dag.relative_fileloc.iter().chain(&dag.fileloc));
     let Some(errors) = errors else {
-        let file = paths.first().map(|path| bounded_text(path)).unwrap_or_default();
+        let file = paths.first().map_or_default(|path| bounded_text(path));
         return Some(LoadError { file, error: "the error could not be read".to_owned() });
     };
     // The flag stays set after a broken file is deleted, so it needs an error that still exists.

@@ -120,7 +120,7 @@ struct ComponentHealth {
 impl DagRun {
     /// Returns the time by which Airflow sorts and filters this run.
     pub(super) fn sort_time(&self) -> UnixMillis {
-        self.run_after.or(self.logical_date).map(|time| time.0).unwrap_or_default()
+        self.run_after.or(self.logical_date).map_or_default(|time| time.0)
     }
 
     pub(super) fn trigger(&self) -> Trigger {

@@ -396,7 +396,7 @@ impl History<'_> {
         if !self.responses.contains_key(&key) {
             let mut response =
                 self.api.call("", Some(json!({ "query": query, "variables": variables }))).await?;
-            self.responses.insert(key.clone(), response.get_mut("data").map(Value::take).unwrap_or_default());
+            self.responses.insert(key.clone(), response.get_mut("data").map_or_default(Value::take));
         }
         Ok(&self.responses[&key])
     }

@@ -80,7 +80,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
                 known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs);
             if has_new_failure {
                 let failures = known.map_or(0, |state| state.failures);
-                let read_at = known.map(|state| state.read_at).unwrap_or_default();
+                let read_at = known.map_or_default(|state| state.read_at);
                 let state = JobState {
                     newest_failed_run: run,
                     has_unread_failure: true,

@@ -143,7 +143,7 @@ impl DagsterReader {
         let mut attempts = self.list_attempts(&filter, None).await?;
         let mut owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
         if pipeline.has_failing_trigger() || owed.any(|run| run.state != RunState::Open) {
-            let last_success = runs.automatic_successes().next_back().map(|run| run.due).unwrap_or_default();
+            let last_success = runs.automatic_successes().next_back().map_or_default(|run| run.due);
             filter["statuses"] = json!(["SUCCESS"]);
             for pages in 1..=MAX_REPAIR_PAGES {
                 // Only a full page can have a successor.

@@ -239,7 +239,7 @@ impl Instigator {
         let is_current = !self.is_stopped()
             && Some(tick.time()) >= self.started()
             && tick.status.as_deref() == Some("FAILURE");
-        let error = tick.error.as_ref().map(PythonError::root_cause).unwrap_or_default();
+        let error = tick.error.as_ref().map_or_default(PythonError::root_cause);
         is_current.then(|| TriggerFailure { since: tick.time(), error })
     }
 

@@ -140,7 +140,7 @@ impl ReplicatedState {
         // rolled back, and a rollback is not evaluated in that way.
         let finding = if proposal.is_open() { proposal.change.finding.as_ref() } else { None };
         let policy = finding.and_then(|name| self.genesis.policy_index(name));
-        let baseline = policy.map(baseline_of).unwrap_or_default();
+        let baseline = policy.map_or_default(baseline_of);
         Some(PlanOrigin { name: proposal.label(), is_proposal: true, policy, baseline })
     }
 

@@ -51,7 +51,7 @@ impl TargetTable {
         if let Some(action) = action {
             // The period starts with the approval, but the plan's own deadline still applies.
             pending.by = pending.by.min(now.plus(action.verify_within));
-            pending.baseline = pending.policy.map(recent_values).unwrap_or_default();
+            pending.baseline = pending.policy.map_or_default(recent_values);
         }
     }
 
@@ -73,7 +73,7 @@ impl TargetTable {
         // A delay of up to one window is normal.
         if by > pending.by.plus(genesis.parameters.window) {
             pending.by = by;
-            let values = pending.policy.map(recent_values).unwrap_or_default();
+            let values = pending.policy.map_or_default(recent_values);
             if pending
                 .policy(genesis)
                 .is_some_and(|policy| has_worsened(&policy.condition, &pending.baseline, &values))

@@ -57,7 +57,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     // A "vital" is a health measurement, such as a latency. `value` selects the number to export.
     let vital_samples = |value: fn(&Vital) -> Option<i64>| {
         status.vitals.iter().filter_map(move |vital| {
-            let peer = vital.peer.map(|peer| peer.to_string()).unwrap_or_default();
+            let peer = vital.peer.map_or_default(|peer| peer.to_string());
             Some((vec![("kind", <&str>::from(vital.kind).to_owned()), ("replica", peer)], value(vital)?))
         })
     };

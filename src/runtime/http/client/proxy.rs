@@ -75,7 +75,7 @@ impl ProxyConnector {
             return Ok(None);
         }
         let intercept =
-            |url: &str| Matcher::builder().https(url).no(excluded.join(",")).build().intercept(server);
+            |url: &str| Matcher::builder().https(url).no(excluded.join(",")).build_lossy().intercept(server);
         // `Matcher` returns `None` both for an excluded server and for a malformed proxy address. Trying a
         // well-formed dummy address distinguishes the two.
         match intercept(proxy_url) {
@@ -103,7 +103,7 @@ fn excluded_host(entry: &str, port: u16) -> Option<&str> {
 
 /// Returns a proxy's address for messages. If its password contains `@`, a part of it is still in `proxy`.
 fn without_credentials(proxy: &Uri) -> String {
-    let port = proxy.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+    let port = proxy.port_u16().map_or_default(|port| format!(":{port}"));
     format!("{}://{}{port}/", proxy.scheme_str().unwrap_or("http"), proxy.host().unwrap_or_default())
 }
 

@@ -35,7 +35,7 @@ impl TrustStore {
         Self {
             authorities: RootCertStore::empty(),
             listed: Vec::new(),
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: quorate_tls::crypto_provider().signature_verification_algorithms,
         }
     }
 
@@ -107,7 +107,7 @@ pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<Arc<CertifiedKey>>,
 ) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(quorate_tls::crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has suites for both versions")
         .dangerous()

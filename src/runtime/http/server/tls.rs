@@ -17,7 +17,6 @@ use std::{
 
 use rustls::{
     ServerConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
 };
 use tokio::sync::watch;
@@ -166,7 +165,7 @@ fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|why| malformed(path, "key", &why))?;
     let expires = chain.first().and_then(expiry_of);
     let refused = |why| TlsError::Refused { path: files.certificate.clone(), why };
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(quorate_tls::crypto_provider())
         // Allow TLS 1.3, and 1.2 for engines with older runtimes. rustls supports only the 1.2 suites that
         // have forward secrecy.
         .with_safe_default_protocol_versions()

@@ -37,9 +37,7 @@ impl EpochSimulation {
                     .retain(|_, event| !matches!(event, EpochEvent::Arrive { from, .. } if *from == leaver));
                 continue;
             }
-            for to in
-                member.chain.roots().earlier_roots().last().map(|root| members_of(root)).unwrap_or_default()
-            {
+            for to in member.chain.roots().earlier_roots().last().map_or_default(|root| members_of(root)) {
                 self.schedule_event(5, EpochEvent::SendEndProof { by: leaver, to });
             }
         }
