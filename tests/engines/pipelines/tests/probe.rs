@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 fn a_failed_nightly_run_is_replayed_as_a_warning_and_a_page() {
     let run = json!({"id": "night", "trigger": "schedule", "due": 0, "queued": 0, "state": "failed", "ended": 60_000});
     let records = json!({"runs": [run], "has_own_trigger": true, "pauses": [], "has_load_error": false});
-    // Cargo's variable for this path has hyphens in its name, so the shell that wraps the compiler in CI drops it.
-    let test_program = std::env::current_exe().expect("it has a path");
-    let profile_directory = test_program.ancestors().nth(2).expect("it is in the directory deps");
-    let mut probe = Command::new(profile_directory.join("quorate-pipeline-probe"));
+    // Read it at run time: its name has hyphens, so the shell that wraps the compiler in CI drops it.
+    let program = std::env::var_os("CARGO_BIN_EXE_quorate-pipeline-probe").expect("cargo runs the test");
+    let mut probe = Command::new(program);
     let mut probe =
         probe.arg("replay").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it is built");
     let line = json!({"records": records, "since": 0, "now": 200_000_000});
