@@ -24,7 +24,7 @@ const MISSED_RUNS: usize = 20;
 /// The start of the IDs of runs that were due and have no record.
 const MISSED_PREFIX: &str = "missed ";
 /// The ID of the failed run that stands for a failing schedule or sensor.
-const TRIGGER_RUN: &str = "failing trigger";
+const TRIGGER_RUN: &str = "trigger failure";
 /// The IDs of runs that the engine has deleted, and whose outcome follows from other fields.
 pub(super) const DELETED_SUCCESS: &str = "last-success";
 pub(super) const DELETED_FAILURE: &str = "last-failure";
@@ -158,21 +158,22 @@ impl Definition {
     /// Returns the failed run that stands for a schedule or sensor that has been failing from `since` on.
     fn to_trigger_run(&self, records: &Pipeline, since: UnixMillis, now: UnixMillis) -> Run {
         let mut due = since;
-        // A tick can start runs before it fails. Their success must not settle the failure.
+        // A tick can start runs before it fails. Their success must not settle the failure. With the same due time, it
+        // adds no gap to the period, and sorts after Dagster's hexadecimal IDs.
         if self.newest_failed_tick.is_some()
             && let Some(success) = records.runs.automatic_successes().next_back()
         {
-            due = due.max(success.due.plus(Millis::new(1)));
+            due = due.max(success.due);
         }
-        let has_later_repair = list_repairs(records).any(|time| time >= due);
+        let first_repair = list_repairs(records).filter(|time| *time >= due).min();
         let is_schedule = matches!(self.due_times, DueTimes::SinceLastRun { .. });
-        let ended = match self.newest_failed_tick {
-            Some(_) | None if !has_later_repair => due,
-            // A schedule makes no attempt until its next tick, so a repair holds until that fails too.
-            Some(tick) if is_schedule => tick.max(due),
+        let ended = match (first_repair, self.newest_failed_tick) {
+            (None, _) => due,
+            // A schedule makes no attempt until its next tick, so the first repair holds until that fails too.
+            (Some(repair), Some(tick)) if is_schedule && tick <= repair => tick.max(due),
             // The trigger is failing now, so date the failure after any resume or manual success, which would
             // otherwise count as its repair.
-            Some(_) | None => now.plus(Millis::new(1)),
+            (Some(_), _) => now.plus(Millis::new(1)),
         };
         let state = RunState::Failed { ended };
         Run { id: TRIGGER_RUN.to_owned(), trigger: Trigger::Event, due, queued: due, state }

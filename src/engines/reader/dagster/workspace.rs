@@ -344,8 +344,13 @@ mod tests {
     }
 
     /// Judges a schedule, or a sensor if `cron` is `None`, whose ticks have failed from hour 3 to `last_tick_hour`.
-    /// Its only run was due at `success_hour`, and has succeeded. It is read two hours after that tick.
-    fn judge_failing(cron: Option<&str>, last_tick_hour: f64, trigger: Trigger, success_hour: f64) -> Status {
+    /// Its runs were due at `success_hours`, and have succeeded. It is read two hours after that tick.
+    fn judge_failing(
+        cron: Option<&str>,
+        last_tick_hour: f64,
+        trigger: Trigger,
+        success_hours: &[f64],
+    ) -> Status {
         let ticks = [json!({ "timestamp": last_tick_hour * HOUR, "status": "FAILURE" })];
         let state = json!({ "status": "RUNNING", "ticks": ticks });
         let instigator = json!({ "name": "s", "tags": [], "cron": cron, "state": state });
@@ -355,25 +360,28 @@ mod tests {
         let now = from_seconds((last_tick_hour + 2.0) * HOUR);
         let mut definition = instigator.to_definition(names, Vec::new(), from_seconds(0.0), now);
         definition.trigger_failure.as_mut().expect("the tick has failed").since = from_seconds(3.0 * HOUR);
-        let due = from_seconds(success_hour * HOUR);
-        let state = RunState::Succeeded { ended: from_seconds(success_hour * HOUR + 60.0) };
         let mut records = Pipeline::default();
-        records.runs.insert(Run { id: "ff".to_owned(), trigger, due, queued: due, state });
+        for hour in success_hours {
+            let due = from_seconds(hour * HOUR);
+            let state = RunState::Succeeded { ended: from_seconds(hour * HOUR + 60.0) };
+            records.runs.insert(Run { id: format!("ff{hour}"), trigger, due, queued: due, state });
+        }
         definition.describe(&mut records, None, now);
         judge(&records, &Settings::default(), &[], now).status
     }
 
     #[test]
     fn a_good_run_of_a_failed_tick_does_not_hide_the_failure() {
-        assert_eq!(judge_failing(None, 9.0, Trigger::Event, 3.001), Status::Page);
-        assert_ne!(judge_failing(Some(AT_THREE), 3.0, Trigger::Schedule, 3.0), Status::Well);
+        assert_eq!(judge_failing(None, 9.0, Trigger::Event, &[1.0, 2.0, 3.001]), Status::Page);
+        assert_eq!(judge_failing(Some(AT_THREE), 3.0, Trigger::Schedule, &[3.0]), Status::Warning);
     }
 
     #[test]
     fn a_manual_success_repairs_a_schedule_until_its_next_tick_fails() {
-        assert_eq!(judge_failing(Some(AT_THREE), 3.0, Trigger::Manual, 4.0), Status::Well);
-        assert_ne!(judge_failing(Some(AT_THREE), 27.0, Trigger::Manual, 4.0), Status::Well);
-        assert_ne!(judge_failing(None, 3.0, Trigger::Manual, 4.0), Status::Well);
+        assert_eq!(judge_failing(Some(AT_THREE), 3.0, Trigger::Manual, &[4.0]), Status::Well);
+        assert_ne!(judge_failing(Some(AT_THREE), 27.0, Trigger::Manual, &[4.0]), Status::Well);
+        assert_ne!(judge_failing(Some(AT_THREE), 27.0, Trigger::Manual, &[4.0, 28.0]), Status::Well);
+        assert_ne!(judge_failing(None, 3.0, Trigger::Manual, &[4.0]), Status::Well);
     }
 
     /// Checks the first owed hour at first sight of a schedule whose location was loaded at hour 20.
