@@ -342,6 +342,11 @@ impl Entry {
         self.unreadable_since().map_or(UnixMillis::ZERO, after_wait)
     }
 
+    /// Returns whether a retry was due in the poll at `listed_at`, and that poll did not reach it.
+    pub(crate) fn awaits_retry(&self, listed_at: UnixMillis) -> bool {
+        self.read_at < listed_at && self.next_attempt_at() <= listed_at
+    }
+
     /// Returns whether the pipeline's only problem may be that the scheduler has not yet created a due run.
     pub(super) fn may_await_scheduler(&self) -> bool {
         // The debt describes the runs since the last success. Its oldest one has no ID if it was never

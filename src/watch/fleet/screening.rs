@@ -68,6 +68,10 @@ impl Fleet {
     /// that it is well, and returns whether they do.
     fn screen_pipeline(&mut self, id: &str, newest: Vec<Run>, is_complete: bool, now: UnixMillis) -> bool {
         let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
+        // Only a history restores a failure that the engine has deleted.
+        if entry.remembered_failure.is_some() {
+            return false;
+        }
         // Runs from an earlier round are as new as these, so together they still have no gap.
         newest.into_iter().for_each(|run| entry.records.runs.insert(run));
         let coverage = if is_complete { Coverage::Complete } else { Coverage::NewestRuns };

@@ -6,7 +6,11 @@ use serde_json::{Value, json};
 
 use super::{Entry, Fleet, FleetMemory, ReadError};
 use crate::{
-    EngineName, gauges::list_gauges, incidents::Incidents, report::EngineMessages, resumes::Resumes,
+    EngineName,
+    gauges::list_gauges,
+    incidents::{Finding, Incidents},
+    report::EngineMessages,
+    resumes::Resumes,
 };
 use quorate_engines::{
     Endpoint, Login,
@@ -328,6 +332,20 @@ fn a_failure_stays_owed_after_the_engine_s_retention_has_deleted_it() {
         read(&FleetMemory::default(), NOW + 2 * DAY, "FAILED").entries["etl"].status(),
         Status::Warning
     );
+}
+
+#[test]
+fn a_retry_that_polls_do_not_reach_pages_for_the_engine_and_not_for_the_pipeline() {
+    let mut fleet = read(&FleetMemory::default(), &[dag("etl", &json!({}), "ssss", NOW)], NOW + 5);
+    let error = ReadError { message: "it returned 500".to_owned() };
+    fleet.entries.get_mut("etl").unwrap().mark_unreadable(error, at(NOW + 5));
+    let messages = EngineMessages { name: &EngineName::default(), url: URL, now: at(NOW) };
+    assert!(matches!(messages.observations(&fleet)[0].finding, Finding::Unreadable));
+    for (minute, is_engine_at_fault) in [(NOW + 20, false), (NOW + 70, true)] {
+        fleet.listed_at = at(minute);
+        assert!(matches!(messages.observations(&fleet)[0].finding, Finding::Unread));
+        assert_eq!(messages.about_failed_queries(&fleet, None).is_some(), is_engine_at_fault);
+    }
 }
 
 /// Returns the gauge of failed attempts at `minute`, for a DAG whose last run was due at [`NOW`].

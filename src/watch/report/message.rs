@@ -42,6 +42,8 @@ impl EngineMessages<'_> {
             key: self.name.pipeline_key(&entry.definition.id),
             finding: match &entry.knowledge {
                 Knowledge::Unread => Finding::Unread,
+                // One error proves no lasting fault, so only a retry that has been sent can lead to a page.
+                Knowledge::Unreadable { .. } if entry.awaits_retry(fleet.listed_at) => Finding::Unread,
                 Knowledge::Unreadable { .. } => Finding::Unreadable,
                 Knowledge::Screened(verdict) | Knowledge::Read(verdict) => Finding::Judged(verdict),
             },
@@ -331,7 +333,13 @@ impl EngineMessages<'_> {
         // not.
         let triggerer_error = (fleet.components.is_ok() && !fleet.knows_components())
             .then_some("the query for deferred tasks failed");
+        let has_waited_too_long = |entry: &Entry| {
+            entry.verdict().is_none() && fleet.listed_at.since(entry.read_at) > Fleet::REFRESH_INTERVAL
+        };
+        let backlog_error =
+            fleet.entries().any(has_waited_too_long).then_some("some histories have waited for over an hour");
         let queries = [
+            ("every history in time", backlog_error),
             ("whether its triggerer is needed", triggerer_error),
             ("the state of its scheduler", fleet.components.as_ref().err().map(ReadError::message)),
             ("its import errors", fleet.load_errors.as_ref().err().map(ReadError::message)),
