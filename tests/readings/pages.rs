@@ -10,6 +10,8 @@ mod replica;
 #[path = "../integration/shipped_policies/timeline.rs"]
 mod timeline;
 
+use std::collections::BTreeSet;
+
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 
 use self::{
@@ -17,7 +19,7 @@ use self::{
     replica::ScenarioReplica,
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
-use quorate_paging::Ending;
+use quorate_paging::{Ending, Urgency};
 use quorate_types::WindowIndex;
 
 /// An instance, with the values of its gauges, as a Collector's Prometheus receiver exports them.
@@ -30,10 +32,14 @@ const BUSY: Scrape<'_> = ("busy", &[("up", 1), ("depth", 80)]);
 const HEALTHY: Scrape<'_> = ("healthy", &[("up", 1), ("depth", 1)]);
 const DOWN: Scrape<'_> = ("busy", &[("up", 0)]);
 
-/// A replica with one policy that pages.
+/// A replica with one policy.
 struct Pages {
     replica: ScenarioReplica,
     window: u32,
+    /// Whether each instance has its own series, as with remote write.
+    has_instance_label: bool,
+    /// The key of each page so far.
+    paged: BTreeSet<String>,
     endings: Vec<Ending>,
 }
 
@@ -47,15 +53,20 @@ impl Pages {
             "[[policy]]\nname = 'backlog'\nseries = {{ source = 'job', name = '{metric}' }}\n\
              statistic = '{statistic}'\ncombine = 'sum'\nwhen = {{ above = 20, until = 5, for = '1m' }}\npage = true"
         );
-        let replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
-        Self { replica, window: 0, endings: Vec::new() }
+        Self::with_policy(&policy)
+    }
+
+    fn with_policy(policy: &str) -> Self {
+        let replica = ScenarioReplica::new("policy.toml", policy, START_TIME);
+        Self { replica, window: 0, has_instance_label: false, paged: BTreeSet::new(), endings: Vec::new() }
     }
 
     /// Delivers a scrape that was made in `window`.
     fn send(&mut self, (instance, gauges): Scrape<'_>, window: u32) {
+        let labels: &[_] = if self.has_instance_label { &[("instance", instance)] } else { &[] };
         let mut metrics = Vec::new();
         for (name, value) in gauges {
-            let mut metric = ExportTimes::new(time_in(window)).gauge(name, &[], *value);
+            let mut metric = ExportTimes::new(time_in(window)).gauge(name, labels, *value);
             if let Some(Data::Gauge(gauge)) = &mut metric.data {
                 gauge.data_points[0].flags = u32::from(*value == STALE);
             }
@@ -74,7 +85,11 @@ impl Pages {
             }
             self.replica.close_window(WindowIndex::from_time(at, WINDOW));
             let problems = self.replica.problems(at.plus(WINDOW));
-            self.endings.extend(self.replica.incidents(&problems, at.plus(WINDOW)).endings.into_values());
+            let incidents = self.replica.incidents(&problems, at.plus(WINDOW));
+            let pages = incidents.open.into_iter().filter(|incident| incident.urgency == Urgency::Page);
+            self.paged.extend(pages.map(|page| page.key));
+            let of_pages = incidents.endings.into_iter().filter(|(key, _)| self.paged.contains(key));
+            self.endings.extend(of_pages.map(|(_, ending)| ending));
             self.window += 1;
         }
         self
@@ -89,6 +104,54 @@ fn a_mean_does_not_recover_while_the_scrapes_of_its_bad_target_fail() {
     assert_eq!(pages.endings, []);
     pages.run(1, &[("busy", &[("up", STALE)]), HEALTHY]).run(30, &[HEALTHY]);
     assert_eq!(pages.endings.first(), Some(&Ending::Recovered));
+}
+
+#[test]
+fn a_failing_target_does_not_let_a_spike_page_after_an_answered_symptom() {
+    let mut pages = Pages::with_policy(
+        "[[target]]\nid = 'pool'\npool = { initial = 3, min = 2, max = 12, max_step = 3 }\n\
+         cooldown = '2m'\nplans_per_hour = 6\n\
+         [[policy]]\nname = 'backlog'\nseries = { source = 'job', name = 'depth' }\n\
+         statistic = 'mean'\ncombine = 'sum'\nwhen = { above = 20, until = 5, for = '3m' }\n\
+         then = { target = 'pool', add_slots = 3, risk = 'low', mode = 'act' }",
+    );
+    let spike: Scrape<'_> = ("healthy", &[("up", 1), ("depth", 80)]);
+    pages.run(20, &[HEALTHY]).run(24, &[BUSY, HEALTHY]);
+    pages.run(1, &[("busy", &[("up", 0), ("depth", STALE)]), HEALTHY]);
+    pages.run(120, &[DOWN, HEALTHY]).run(12, &[DOWN, spike]);
+    assert_eq!(pages.paged, BTreeSet::new());
+}
+
+#[test]
+fn the_removal_of_a_healthy_target_does_not_end_the_page_of_a_failing_one() {
+    for has_instance_label in [true, false] {
+        let mut pages = Pages { has_instance_label, ..Pages::new("depth", "max") };
+        pages.run(30, &[BUSY, HEALTHY]).run(1, &[("busy", &[("up", 0), ("depth", STALE)]), HEALTHY]);
+        pages.run(30, &[DOWN, HEALTHY]).run(1, &[DOWN, ("healthy", &[("up", STALE), ("depth", STALE)])]);
+        pages.run(30, &[DOWN]);
+        assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
+        assert_eq!(pages.endings, [], "{has_instance_label}");
+    }
+}
+
+#[test]
+fn an_expression_pages_while_it_is_true_without_its_ended_input() {
+    let mut pages = Pages::with_policy(
+        "[[policy]]\nname = 'backlog'\nwhen = { expr = 'depth > 20 || age > 20', for = '1m' }\npage = true\n\
+         inputs.depth = { source = 'job', name = 'depth', statistic = 'last' }\n\
+         inputs.age = { source = 'job', name = 'age', statistic = 'last' }",
+    );
+    let calm: Scrape<'_> = ("busy", &[("up", 1), ("depth", 1)]);
+    pages.run(30, &[calm, ("other", &[("up", 1), ("age", 1)])]);
+    pages.run(1, &[calm, ("other", &[("up", STALE), ("age", STALE)])]).run(90, &[calm]);
+    assert_eq!(pages.paged, BTreeSet::new());
+    pages.run(30, &[BUSY]);
+    assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
+    pages.replica.restart(time_in(pages.window).time());
+    pages.run(3, &[]).run(30, &[BUSY]);
+    assert_eq!(pages.endings, []);
+    pages.run(60, &[calm]);
+    assert_eq!(pages.endings.first(), Some(&Ending::Removed));
 }
 
 #[test]

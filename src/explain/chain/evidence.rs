@@ -30,8 +30,6 @@ pub(crate) enum Evidence {
         is_certain: bool,
     },
     Clear,
-    /// A mean or quantile shows no symptom, but omits a target that cannot be scraped.
-    Partial,
     /// A histogram has had no events for this long.
     Idle {
         age: Millis,
@@ -61,20 +59,22 @@ impl ChainWalk<'_> {
         if self.symptom().is_none() && (is_doubtful || self.awaits_new_samples()) {
             return Evidence::Unknown;
         }
-        let evidence = self.threshold_evidence().unwrap_or(Evidence::Clear);
-        let seems_healthy = matches!(evidence, Evidence::Clear | Evidence::Idle { .. });
-        if seems_healthy && self.omits_failing_target() { Evidence::Partial } else { evidence }
+        self.threshold_evidence().unwrap_or(Evidence::Clear)
     }
 
-    /// Returns whether a mean or quantile may have improved only because a target cannot be scraped. Other
-    /// statistics show that as a range.
-    fn omits_failing_target(&self) -> bool {
+    /// Returns whether a value may have improved only because a target cannot be scraped. A mean, a quantile and a
+    /// series with several senders omit that target, whereas other readings become a range.
+    pub(super) fn omits_failing_target(&self) -> bool {
         let Some(catalog) = self.local.catalog else { return false };
         let rules = self.cycle.state().genesis().rules;
         self.inputs().any(|(Indicator { selector, statistic, combine }, _)| {
             let is_pooled = *combine == SeriesAggregation::Sum
                 && (*statistic == Statistic::Mean || statistic.quantile().is_some());
-            is_pooled && catalog.failing_series().any(|series| selector_matches(rules, selector, series))
+            catalog.failing_series().any(|series| {
+                let may_have_other_senders = !series.attributes.contains_key(quorate_monitor::INSTANCE_LABEL);
+                let is_omitted = is_pooled || (may_have_other_senders && *statistic != Statistic::Increase);
+                is_omitted && selector_matches(rules, selector, series)
+            })
         })
     }
 
@@ -164,9 +164,11 @@ impl ChainWalk<'_> {
             let IndicatorReading::NoSamples { .. } = reading else { return false };
             // The reading's own time moves with each loss, and so past a marker that the loss has delayed.
             let Some(since) = state.last_sampled(index) else { return false };
+            let is_selected = |series| selector_matches(rules, &indicator.selector, series);
             let mut ended = catalog.ended_series(&indicator.selector);
             // A series that ended before the last sample does not explain the missing value.
-            ended.any(|(series, at)| at >= since && selector_matches(rules, &indicator.selector, series))
+            let has_ended = ended.any(|(series, at)| at >= since && is_selected(series));
+            has_ended && !catalog.failing_series().any(is_selected)
         })
     }
 

@@ -44,6 +44,29 @@ impl<'a> PolicyReview<'a> {
         Self { evidence: walk.evidence(), judgement: walk.judge(), walk }
     }
 
+    /// Counts a healthy value as unknown if it omits a target that cannot be scraped.
+    pub(crate) fn require_all_targets(&mut self) {
+        let seems_healthy = matches!(self.evidence, Evidence::Clear | Evidence::Idle { .. });
+        let walk = &self.walk;
+        let mut referenced = walk.referenced().map(|index| walk.of_policy(index));
+        if seems_healthy
+            && (walk.omits_failing_target() || referenced.any(|other| other.omits_failing_target()))
+        {
+            self.evidence = Evidence::Unknown;
+        }
+    }
+
+    /// Returns whether the condition is an expression that is true in this window.
+    pub(crate) const fn is_true_expression(&self) -> bool {
+        matches!(self.walk.policy.condition, Condition::Expression { .. })
+            && matches!(self.evidence, Evidence::Found { .. } | Evidence::Pending { .. })
+    }
+
+    /// Returns whether no input has a value, although none has just been ended by its sender.
+    pub(crate) fn has_lost_all_inputs(&self) -> bool {
+        self.walk.inputs().all(|(_, reading)| reading.value().is_none()) && !self.walk.has_ended_input()
+    }
+
     pub(crate) fn verdict(&self) -> Option<Verdict> {
         self.judgement.as_ref().map(|judgement| judgement.verdict)
     }

@@ -66,11 +66,11 @@ impl Review<'_> {
                 Input::Bad { age: Millis::ZERO, page_after: Some(detector_deadline.plus(margin)) }
             }
             // A value between the two thresholds does not end a symptom, and neither does a short idle
-            // period or a value that omits a target.
-            Evidence::Between { .. } | Evidence::Partial if before.is_paging() => NO_NEWS,
+            // period.
+            Evidence::Between { .. } if before.is_paging() => NO_NEWS,
             Evidence::Idle { age } if age < self.page_after => NO_NEWS,
             Evidence::Unknown => NO_NEWS,
-            Evidence::Between { .. } | Evidence::Partial | Evidence::Idle { .. } | Evidence::Clear => {
+            Evidence::Between { .. } | Evidence::Idle { .. } | Evidence::Clear => {
                 Input::Good { lasts: Millis::ZERO }
             }
         };
@@ -79,7 +79,7 @@ impl Review<'_> {
 
     /// Returns the input of a page that follows the symptom, if the newest window does not show that symptom.
     fn without_symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Input {
-        if readings == Health::Healthy && !matches!(policy.evidence, Evidence::Unknown | Evidence::Partial) {
+        if readings == Health::Healthy && policy.evidence != Evidence::Unknown {
             self.recovered(policy)
         } else {
             NO_NEWS
@@ -258,19 +258,4 @@ const fn shows_symptom(evidence: Evidence) -> bool {
         evidence,
         Evidence::Found { .. } | Evidence::Pending { .. } | Evidence::Between { is_certain: true }
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Evidence, Health, Millis, Parameters, Review, UnixMillis};
-
-    #[test]
-    fn a_value_that_omits_a_target_neither_ends_a_symptom_nor_starts_one() {
-        let hour = Millis::from_secs(3_600);
-        let parameters = &Parameters::for_window(Millis::from_secs(10));
-        let review = Review { now: UnixMillis::ZERO.plus(hour), uptime: hour, page_after: hour, parameters };
-        let paging = review.readings_after(Health::Healthy, Evidence::Found { age: Millis::ZERO });
-        assert!(review.readings_after(paging, Evidence::Partial).is_paging());
-        assert_eq!(review.readings_after(Health::Healthy, Evidence::Partial), Health::Healthy);
-    }
 }

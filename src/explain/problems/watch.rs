@@ -222,7 +222,13 @@ impl ProblemWatch {
         let mut earlier_notes = std::mem::take(&mut self.notes);
         let mut with_gaps = BTreeSet::new();
         for (index, name) in genesis.policies.iter().map(|policy| &policy.name).enumerate() {
-            let policy = PolicyReview::new(cycle, evaluation, index, local);
+            let mut policy = PolicyReview::new(cycle, evaluation, index, local);
+            // Only an open page waits for a failing target. Otherwise an old symptom would let the next spike page.
+            let pages =
+                [ProblemKind::Symptom, ProblemKind::Unanswered].map(|kind| kind.about(policy.subject()));
+            if pages.iter().any(|key| self.memory.faults.health(key).is_paging()) {
+                policy.require_all_targets();
+            }
             let mut notes =
                 self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
             // Without a new decision, the notes of the previous review still apply.
@@ -446,7 +452,8 @@ impl PagingMemory {
         review: Review<'_>,
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
-        let has_ended = self.update_ended(name, policy);
+        let may_be_true = self.may_be_true_without_ended_input(name, policy);
+        let has_ended = self.update_ended(name, policy) && !may_be_true;
         let readings = self.update_readings(name, policy, has_ended, review);
         // One observation for each of `keys`, in the same order.
         let observations = if has_ended {
@@ -475,6 +482,13 @@ impl PagingMemory {
             notes.push(policy.fault(ProblemKind::Held));
         }
         notes
+    }
+
+    /// Returns whether an expression is true by its other inputs, or was so until those lost data too.
+    fn may_be_true_without_ended_input(&self, name: &str, policy: &PolicyReview<'_>) -> bool {
+        let was_true =
+            self.ended.contains(name) && self.readings.get(name).is_some_and(|readings| readings.is_paging());
+        policy.is_true_expression() || (was_true && policy.has_lost_all_inputs())
     }
 
     /// Returns whether the sender has ended the policy's series, and stores that, because the monitor forgets it soon.
