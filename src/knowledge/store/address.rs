@@ -94,20 +94,22 @@ impl DatabaseAddress {
     fn parse_in(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConnectError> {
         let (address, query) = url.split_once('?').unwrap_or((url, ""));
 
-        let (mut parameters, mut for_sqlx) = split_query(query)?;
+        let (mut parameters, for_sqlx) = split_query(query)?;
         add_defaults(&mut parameters, &variable);
 
-        let parse =
-            |pairs: &[&str]| format!("{address}?{}", pairs.join("&")).parse().map_err(ConnectError::Url);
-        let options: PgConnectOptions = parse(&for_sqlx)?;
-        // With `hostaddr`, the host only names the server's certificate. sqlx replaces the host with that
-        // address, so parse the URL again without it.
-        for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
-        let without_hostaddr = parse(&for_sqlx)?;
-        // A socket's directory is no server name, so the address is used instead.
-        let is_unix_socket = without_hostaddr.get_host().starts_with('/');
-        let server_name =
-            if is_unix_socket { options.get_host() } else { without_hostaddr.get_host() }.to_owned();
+        let mut options: PgConnectOptions =
+            format!("{address}?{}", for_sqlx.join("&")).parse().map_err(ConnectError::Url)?;
+        let mut server_name = options.get_host().to_owned();
+        // With `hostaddr`, the host only names the server's certificate. The options have no getter for that
+        // address, so it replaces their host, to which TLS connections go.
+        let host_address = parameters.get("hostaddr").cloned().or_else(|| variable("PGHOSTADDR"));
+        if let Some(host_address) = host_address.filter(|text| !text.is_empty()) {
+            options = options.host(&host_address);
+            // A socket's directory is no server name.
+            if server_name.starts_with('/') {
+                server_name = host_address;
+            }
+        }
 
         let options = apply_environment(options, address, &parameters, variable);
 

@@ -39,6 +39,7 @@ const SERVERS: [Server; 8] = [
             ("sslmode=require", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&ssl_min_protocol_version=TLSv1.3", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&hostaddr=127.0.0.1", None),
+            ("sslmode=require&host=db.invalid&hostaddr=127.0.0.1", None),
             ("sslrootcert=DIR/ca.crt", None),
             ("sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
             ("sslmode=allow&sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
