@@ -40,7 +40,7 @@ STEPS_BETWEEN_SCANS = 10
 # The rule needs the last 20 automatic successes, and the end of the one before them.
 SUCCESSES_NEEDED = 21
 # The runs that a reader builds from other records than those of a run.
-REBUILT_IDS = ("failing trigger", "last-success", "last-failure")
+REBUILT_IDS = ("trigger failure", "last-success", "last-failure")
 BEHAVIOURS: tuple[Behaviour, ...] = ("succeed", "fail", "hang")
 
 SHORT = {"min_allowance": "15s", "min_period": "5s"}

@@ -256,7 +256,7 @@ class Pipelines(DagsterTest):
 
     def test_a_failing_schedule_pages_until_a_tick_works(self):
         first = self.wait_for_ticks("raises_schedule", "FAILURE")[0]
-        self.assertEqual(self.read_states("raises")["failing trigger"][1], "failed")
+        self.assertEqual(self.read_states("raises")["trigger failure"][1], "failed")
         page = self.wait_for_incident("raises/raises_schedule", "page")
         self.assertIn("the bucket is unreachable", json.dumps(page))
         self.assertAlmostEqual(page["since_ms"], first, delta=30_000)
@@ -275,7 +275,7 @@ class Pipelines(DagsterTest):
         self.lab.set_paused("never", False)
         self.addCleanup(self.lab.set_paused, "never", True)
         self.assertEqual(
-            self.read_states("broken", "broken_sensor"), {"failing trigger": ("event", "failed")}
+            self.read_states("broken", "broken_sensor"), {"trigger failure": ("event", "failed")}
         )
 
     def test_a_tick_in_progress_does_not_hide_the_failures_before_it(self):
