@@ -54,10 +54,14 @@ impl Fleet {
         }
     }
 
-    /// Returns the IDs of the pipelines whose history is needed. Those that run equally often are adjacent, so that
+    /// Returns the IDs of the unread pipelines that can be screened. Those that run equally often are adjacent, so that
     /// none crowds the others in its group out of a page of runs.
     fn unread_by_frequency(&self) -> Vec<String> {
-        let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
+        // Only a history restores a failure that the engine has deleted, so such a pipeline is not screened.
+        let entries = self.entries.values();
+        let mut unread = Vec::from_iter(
+            entries.filter(|entry| entry.needs_history() && entry.remembered_failure.is_none()),
+        );
         unread.sort_by_cached_key(|entry| {
             (entry.definition.is_paused, entry.definition.schedule.as_deref().map(frequency_key))
         });
@@ -68,10 +72,6 @@ impl Fleet {
     /// that it is well, and returns whether they do.
     fn screen_pipeline(&mut self, id: &str, newest: Vec<Run>, is_complete: bool, now: UnixMillis) -> bool {
         let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
-        // Only a history restores a failure that the engine has deleted.
-        if entry.remembered_failure.is_some() {
-            return false;
-        }
         // Runs from an earlier round are as new as these, so together they still have no gap.
         newest.into_iter().for_each(|run| entry.records.runs.insert(run));
         let coverage = if is_complete { Coverage::Complete } else { Coverage::NewestRuns };
