@@ -336,8 +336,10 @@ impl EngineMessages<'_> {
         let has_waited_too_long = |entry: &Entry| {
             entry.verdict().is_none() && fleet.listed_at.since(entry.read_at) > Fleet::REFRESH_INTERVAL
         };
-        let backlog_error =
-            fleet.entries().any(has_waited_too_long).then_some("some histories have waited for over an hour");
+        let backlog_error = fleet
+            .entries()
+            .any(has_waited_too_long)
+            .then_some("some histories have waited for over an hour; the engine may be overloaded");
         let queries = [
             ("every history in time", backlog_error),
             ("whether its triggerer is needed", triggerer_error),
