@@ -107,6 +107,21 @@ fn a_mean_does_not_recover_while_the_scrapes_of_its_bad_target_fail() {
 }
 
 #[test]
+fn a_policy_that_refers_to_such_a_mean_does_not_recover_either() {
+    let mut pages = Pages::with_policy(
+        "[[policy]]\nname = 'slow'\nseries = { source = 'job', name = 'depth' }\n\
+         statistic = 'mean'\ncombine = 'sum'\nwhen = { above = 20, until = 5 }\n\
+         [[policy]]\nname = 'backlog'\nwhen = { expr = \"load > 0 && found('slow')\" }\npage = true\n\
+         inputs.load = { source = 'job', name = 'load', statistic = 'last' }",
+    );
+    let healthy: Scrape<'_> = ("healthy", &[("up", 1), ("depth", 1), ("load", 1)]);
+    pages.run(30, &[BUSY, healthy]).run(1, &[("busy", &[("up", 0), ("depth", STALE)]), healthy]);
+    pages.run(60, &[DOWN, healthy]);
+    assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
+    assert_eq!(pages.endings, []);
+}
+
+#[test]
 fn a_failing_target_does_not_let_a_spike_page_after_an_answered_symptom() {
     let mut pages = Pages::with_policy(
         "[[target]]\nid = 'pool'\npool = { initial = 3, min = 2, max = 12, max_step = 3 }\n\
@@ -147,8 +162,6 @@ fn an_expression_pages_while_it_is_true_without_its_ended_input() {
     assert_eq!(pages.paged, BTreeSet::new());
     pages.run(30, &[BUSY]);
     assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
-    pages.replica.restart(time_in(pages.window).time());
-    pages.run(3, &[]).run(30, &[BUSY]);
     assert_eq!(pages.endings, []);
     pages.run(60, &[calm]);
     assert_eq!(pages.endings.first(), Some(&Ending::Removed));

@@ -48,10 +48,11 @@ impl<'a> PolicyReview<'a> {
     pub(crate) fn require_all_targets(&mut self) {
         let seems_healthy = matches!(self.evidence, Evidence::Clear | Evidence::Idle { .. });
         let walk = &self.walk;
-        let mut referenced = walk.referenced().map(|index| walk.of_policy(index));
-        if seems_healthy
-            && (walk.omits_failing_target() || referenced.any(|other| other.omits_failing_target()))
-        {
+        let genesis = walk.cycle.state().genesis();
+        // The list starts with the policy itself.
+        let policies = quorate_plan::referenced_policies(walk.policy, genesis);
+        let mut indexes = policies.into_iter().filter_map(|policy| genesis.policy_index(&policy.name));
+        if seems_healthy && indexes.any(|index| walk.of_policy(index).omits_failing_target()) {
             self.evidence = Evidence::Unknown;
         }
     }
@@ -60,11 +61,6 @@ impl<'a> PolicyReview<'a> {
     pub(crate) const fn is_true_expression(&self) -> bool {
         matches!(self.walk.policy.condition, Condition::Expression { .. })
             && matches!(self.evidence, Evidence::Found { .. } | Evidence::Pending { .. })
-    }
-
-    /// Returns whether no input has a value, although none has just been ended by its sender.
-    pub(crate) fn has_lost_all_inputs(&self) -> bool {
-        self.walk.inputs().all(|(_, reading)| reading.value().is_none()) && !self.walk.has_ended_input()
     }
 
     pub(crate) fn verdict(&self) -> Option<Verdict> {

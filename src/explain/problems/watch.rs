@@ -452,8 +452,8 @@ impl PagingMemory {
         review: Review<'_>,
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
-        let may_be_true = self.may_be_true_without_ended_input(name, policy);
-        let has_ended = self.update_ended(name, policy) && !may_be_true;
+        // An expression can be true without the input that has ended.
+        let has_ended = self.update_ended(name, policy) && !policy.is_true_expression();
         let readings = self.update_readings(name, policy, has_ended, review);
         // One observation for each of `keys`, in the same order.
         let observations = if has_ended {
@@ -482,13 +482,6 @@ impl PagingMemory {
             notes.push(policy.fault(ProblemKind::Held));
         }
         notes
-    }
-
-    /// Returns whether an expression is true by its other inputs, or was so until those lost data too.
-    fn may_be_true_without_ended_input(&self, name: &str, policy: &PolicyReview<'_>) -> bool {
-        let was_true =
-            self.ended.contains(name) && self.readings.get(name).is_some_and(|readings| readings.is_paging());
-        policy.is_true_expression() || (was_true && policy.has_lost_all_inputs())
     }
 
     /// Returns whether the sender has ended the policy's series, and stores that, because the monitor forgets it soon.
