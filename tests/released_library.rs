@@ -31,3 +31,9 @@ mod v0_2_0 {
     mod paths;
     mod pbft;
 }
+
+#[rustfmt::skip]
+#[path = "data/released/8ff64f67-library"]
+mod v0_3_0 {
+    mod paths;
+}
