@@ -300,5 +300,12 @@ pub fn page_path(list: &str, offset: usize) -> String {
     format!("{list}&limit={PAGE_SIZE}&offset={offset}")
 }
 
+/// Returns whether a DAG counts as paused. In Airflow 3.4, a person can also drain it: it starts no scheduled run, and
+/// pauses once its runs have ended. A real pause would freeze those runs.
+#[must_use]
+pub fn counts_as_paused(is_paused: bool, scheduling_state: Option<&str>) -> bool {
+    is_paused || scheduling_state == Some("draining")
+}
+
 #[cfg(test)]
 mod tests;

@@ -105,6 +105,15 @@ fn status(memory: &FleetMemory, response: &Value, minute: u64) -> Status {
 }
 
 #[test]
+fn a_draining_dag_counts_as_paused() {
+    for (state, expected) in [("active", Status::Page), ("draining", Status::Well)] {
+        let overdue =
+            json!({"is_paused": false, "scheduling_state": state, "next_dagrun_run_after": time(NOW + 60)});
+        assert_eq!(status(&FleetMemory::default(), &dag("etl", &overdue, "ssss", NOW), NOW + 300), expected);
+    }
+}
+
+#[test]
 fn a_pause_and_an_outage_stop_the_clock_across_restarts() {
     let hung = |is_paused| dag("etl", &json!({"is_paused": is_paused}), "ssssr", NOW);
     let running = read(&FleetMemory::default(), &[hung(false)], NOW + 5).memory;

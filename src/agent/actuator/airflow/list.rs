@@ -16,7 +16,7 @@ use crate::{
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
-use quorate_engines::airflow::{AirflowApi, Page, page_path};
+use quorate_engines::airflow::{AirflowApi, Page, counts_as_paused, page_path};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
@@ -71,6 +71,7 @@ enum AirflowListEntry {
     Dag {
         dag_id: String,
         is_paused: bool,
+        scheduling_state: Option<String>,
     },
     Pool {
         name: String,
@@ -162,7 +163,9 @@ impl AirflowListCache {
         scan.failures = 0;
         let is_last = entries.is_empty() || scan.offset >= total_entries.min(MAX_LIST_ENTRIES);
         scan.states.extend(entries.into_iter().filter_map(|entry| match entry {
-            AirflowListEntry::Dag { dag_id, is_paused } => Some((dag_id, Some(switch_state(is_paused)))),
+            AirflowListEntry::Dag { dag_id, is_paused, scheduling_state } => {
+                Some((dag_id, Some(switch_state(counts_as_paused(is_paused, scheduling_state.as_deref())))))
+            }
             AirflowListEntry::Pool { name, slots } => {
                 // An unlimited pool has -1 slots, and so no state.
                 Some((name, u32::try_from(slots).ok().map(|slots| DesiredState::Slots { slots })))

@@ -57,7 +57,7 @@ use quorate_documents::{
 };
 use quorate_engines::{
     Endpoint,
-    airflow::{AirflowApi, AirflowLogin, DAG_LIST, POOL_LIST},
+    airflow::{AirflowApi, AirflowLogin, DAG_LIST, POOL_LIST, counts_as_paused},
     discovery::{EngineClient, Permission},
     percent_encode_value,
 };
@@ -506,6 +506,7 @@ struct AirflowPoolResponse {
 #[derive(Debug, Deserialize)]
 struct AirflowDagResponse {
     is_paused: bool,
+    scheduling_state: Option<String>,
 }
 
 impl Actuator for AirflowActuator {
@@ -523,8 +524,8 @@ impl Actuator for AirflowActuator {
                 Ok(DesiredState::Slots { slots })
             }
             (DesiredState::Paused {} | DesiredState::Running {}, AirflowTarget::Dag(id)) => {
-                let AirflowDagResponse { is_paused } = self.get_dag(id).await?;
-                Ok(switch_state(is_paused))
+                let AirflowDagResponse { is_paused, scheduling_state } = self.get_dag(id).await?;
+                Ok(switch_state(counts_as_paused(is_paused, scheduling_state.as_deref())))
             }
             // The target reruns whole DAG runs. The plan counts as applied once none is left to rerun.
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) if self.reruns => {

@@ -523,7 +523,12 @@ async fn dag_states_are_read_with_one_request_per_hundred_dags() {
             return Json(serde_json::json!("a broken page"));
         }
         let offset: usize = query["offset"].parse().expect("a number");
-        let entry = |nth: usize| serde_json::json!({"dag_id": format!("d{nth}"), "is_paused": (nth != 7).then_some(nth == 170)});
+        let entry = |nth: usize| {
+            serde_json::json!({
+                "dag_id": format!("d{nth}"), "is_paused": (nth != 7).then_some(nth == 170),
+                "scheduling_state": (nth == 200).then_some("draining"),
+            })
+        };
         Json(
             serde_json::json!({"dags": Vec::from_iter((offset..250).take(100).map(entry)), "total_entries": 250}),
         )
@@ -548,6 +553,7 @@ async fn dag_states_are_read_with_one_request_per_hundred_dags() {
         let state = listed.ok().and_then(|listed| listed.state);
         unusual.extend((state != Some(DesiredState::Running {})).then_some((nth, state)));
     }
-    assert_eq!(unusual, [(7, None), (170, Some(DesiredState::Paused {})), (250, None)]);
+    let paused = Some(DesiredState::Paused {});
+    assert_eq!(unusual, [(7, None), (170, paused), (200, paused), (250, None)]);
     assert_eq!(requests.load(Relaxed), 4, "three pages, one of them twice");
 }

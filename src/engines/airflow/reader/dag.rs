@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     RequestError,
+    airflow::counts_as_paused,
     facts::{LoadError, bounded_text},
     reader::{Definition, DueTimes, Listing, bounded_labels, time::Time},
 };
@@ -134,7 +135,7 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
             tags: bounded_labels(listed.tags.into_iter().map(|tag| tag.name)),
         },
         id: listed.dag_id,
-        is_paused: listed.is_paused == Some(true),
+        is_paused: counts_as_paused(listed.is_paused == Some(true), listed.scheduling_state.as_deref()),
         schedule: schedule.as_deref().map(bounded_text),
         load_error,
         max_active_runs: listed.max_active_runs.and_then(|limit| limit.try_into().ok()),

@@ -13,6 +13,7 @@ use quorate_types::{UnixMillis, null_as_empty};
 pub(super) struct ListedDag {
     pub(super) dag_id: String,
     pub(super) is_paused: Option<bool>,
+    pub(super) scheduling_state: Option<String>,
     /// Set by Airflow 3 when the DAG's file is gone or has an error.
     pub(super) is_stale: Option<bool>,
     /// The opposite of `is_stale`, in Airflow 2.
