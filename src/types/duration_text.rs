@@ -43,6 +43,7 @@ pub fn parse_duration(text: &str) -> Option<Millis> {
     loop {
         let (number, after_number) = split_while(rest, char::is_ascii_digit);
         let (unit, after_unit) = split_while(after_number.trim_start(), char::is_ascii_alphabetic);
+        // Each unit must be smaller than the one before, which also rules out repeats.
         let unit_ms = unit_length_ms(unit).filter(|length| *length < previous_unit_ms)?;
         let part_ms = number.parse::<u64>().ok()?.checked_mul(unit_ms)?;
         total_ms = total_ms.checked_add(part_ms)?;

@@ -76,6 +76,8 @@ pub struct Domain {
 /// The prefix of every statement: the product name and the encoding version.
 const STATEMENT_PREFIX: &[u8] = b"quorate/1\0";
 
+/// Returns the bytes that a replica signs for a statement. They include its kind and `domain`, so that a
+/// signature is not valid for another kind of statement, cluster, epoch or protocol.
 #[must_use]
 pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec<u8> {
     // The kind, cluster, epoch, protocol and body length.

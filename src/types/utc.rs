@@ -24,8 +24,8 @@ impl Utc {
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // jiff supports years up to 9999, but a document can contain any `u64`. Whole 400-year eras change
-        // only the year.
+        // jiff supports years up to 9999, but a document can contain any `u64`. The calendar repeats every
+        // 400 years, so format the time within its 400-year era, and add the eras to the year.
         let millis = self.0.as_millis();
         let eras = millis / GREGORIAN_CYCLE_MILLIS;
         let rest = millis % GREGORIAN_CYCLE_MILLIS;

@@ -64,6 +64,7 @@ const fn block_count(message: &[u8]) -> usize {
 /// Returns block `index` of the message with SHA-256's padding: the byte 0x80, zeros, and the length in bits.
 fn padded_block(message: &[u8], index: usize) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
+    // A block that starts beyond the end of the message has no 0x80, because the previous block has it.
     if let Some(rest) = message.get(index * BLOCK_BYTES..) {
         if let Some(whole) = rest.first_chunk() {
             return *whole;
@@ -87,6 +88,7 @@ fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; WIDTH]) {
             words[element] = u32::from_be_bytes(*bytes);
         }
     }
+    // Expand the block's 16 words into one word for each round.
     for t in 16..64 {
         schedule[t] = each_element(|element| {
             let w = |back: usize| schedule[t - back][element];
@@ -95,7 +97,9 @@ fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; WIDTH]) {
             w(16).wrapping_add(s0).wrapping_add(w(7)).wrapping_add(s1)
         });
     }
-    // A round computes a new `a` and a new `e`. The other six variables are their three previous values.
+    // A round computes a new `a` and a new `e`. The other six variables are their three previous values, so
+    // these arrays keep all values instead: four initial ones, oldest first, and one for each of the 64
+    // rounds. `a(0)` to `a(3)` below are the standard's a to d, and `e(0)` to `e(3)` its e to h.
     let mut a = [[0; WIDTH]; 68];
     let mut e = [[0; WIDTH]; 68];
     for back in 0..4 {
@@ -120,6 +124,7 @@ fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; WIDTH]) {
             t1[element].wrapping_add(sum).wrapping_add(majority)
         });
     }
+    // Add the last round's variables to the state.
     for back in 0..4 {
         state[back] = each_element(|element| state[back][element].wrapping_add(a[67 - back][element]));
         state[4 + back] =
