@@ -280,6 +280,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     }
     check_target_order(targets, rules)?;
     for shard in targets.chunks(SHARD_TARGETS) {
+        // A shard's head lists all of its targets by name, and must fit into one document.
         let bytes: usize = shard.iter().map(|target| target.id.as_str().len() + HEAD_ENTRY_BYTES).sum();
         if bytes + HEAD_OVERHEAD_BYTES > MAX_DOCUMENT_BYTES
             && let Some(first) = shard.first()
@@ -408,6 +409,8 @@ impl Parameters {
     #[must_use]
     pub const fn for_window(window: Millis) -> Self {
         let millis = window.as_millis();
+        // With a window of 10 s, `grace` is 2 s, `settle` 3 s, the deadline 30 s, the activation limit 20 s
+        // and `longest_hold` 90 s.
         let grace = millis / 5;
         let settle = millis * 3 / 10;
         let three_windows = millis * 3;

@@ -265,8 +265,9 @@ impl Governance {
         None
     }
 
-    /// Validates `ha_labels`, the labels that are dropped from remote write. First checks that `rules`
-    /// support this and every other governance setting.
+    /// Validates `ha_labels`: the labels that tell the members of a highly available Prometheus pair apart,
+    /// and that are dropped from remote write. First checks that `rules` support this and every other
+    /// governance setting.
     fn check_ha_labels(&self, rules: Rules) -> Result<(), &'static str> {
         let is_reserved = |label: &String| ["__name__", "job", "instance", "le"].contains(&label.as_str());
         if let Some(why) = self.unsupported_setting(rules) {
@@ -372,7 +373,8 @@ impl Governance {
                 return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
             }
         }
-        // A brake has no schedule of its own. It engages on its goal's, and can always be released.
+        // A goal's brake makes jobs cheaper during an overload, and has no schedule of its own. It engages on
+        // its goal's schedule, and can always be released.
         let has_own_action = |name: &&String| {
             policies.iter().any(|policy| {
                 policy.name == **name

@@ -253,6 +253,7 @@ impl UnconfirmedSources {
                 bits[index / 8] |= 1 << (index % 8);
             }
         }
+        // The digest lets a reader check that it has the same list of sources as the bitmap was built for.
         Self::Marked { named: Digest::of_value(named), bits }
     }
 
@@ -351,7 +352,7 @@ impl MissedSamples {
         match self {
             Self::Nothing | Self::Anything => true,
             Self::Of(sources) => {
-                let fits = match &sources.unheard {
+                let unheard_fit = match &sources.unheard {
                     UnconfirmedSources::Nobody | UnconfirmedSources::Anybody => true,
                     UnconfirmedSources::Of(unheard) => fits_in_header(unheard),
                     UnconfirmedSources::Marked { bits, .. } => {
@@ -363,9 +364,10 @@ impl MissedSamples {
                     }
                 };
                 // An empty list must be encoded as `Nothing`.
+                let is_empty = *sources == MissedSources::default();
                 rules.reports_name_missed_sources()
-                    && *sources != MissedSources::default()
-                    && fits
+                    && !is_empty
+                    && unheard_fit
                     && fits_in_header(&sources.named)
             }
         }

@@ -66,7 +66,8 @@ impl Genesis {
     #[must_use]
     pub fn readings_for_policy(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let additional_count = |policy: &Policy| policy.condition.additional_indicators().len();
-        // All main readings come first. The additional ones follow in policy order.
+        // All main readings come first. The additional ones follow in policy order, so add up those of all
+        // earlier policies.
         let mut first_additional = self.policies.len();
         for (declared, indices) in self.declarations().take_while(|(_, indices)| indices.start < policy) {
             // All instances of a template have the same number of readings. Skip those before `policy`.

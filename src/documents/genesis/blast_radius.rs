@@ -61,6 +61,8 @@ impl ChangingTargets {
     /// Creates the set from the indices of the targets that have a change in flight. Also counts the targets
     /// that each `changing_at_once` limit is a fraction of: those of each group, overall and per template.
     pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
+        // There is one group for the targets that owners have listed, and one for the members of each
+        // pattern.
         let groups = Vec::from_iter(genesis.targets.iter().map(|target| group_of(target, genesis)));
         let count_by_group = |indices: &mut dyn Iterator<Item = usize>| {
             let mut counts = vec![Counts::default(); genesis.patterns().len() + 1];
@@ -204,8 +206,8 @@ impl ChangingTargets {
         position: usize,
     ) -> Option<(usize, usize)> {
         // The target's own change does not count against its limit.
-        let own = usize::from(self.target_indices.contains(&position));
-        let limits = allowances.map(|(changing, most)| (changing.saturating_sub(own), most));
+        let own_change = usize::from(self.target_indices.contains(&position));
+        let limits = allowances.map(|(changing, most)| (changing.saturating_sub(own_change), most));
         limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)
     }
 }

@@ -252,9 +252,10 @@ impl Genesis {
             let rank = by_name.binary_search_by_key(&id, |index| &self.targets[*index].id).ok()?;
             by_name[rank]
         } else {
-            let sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
-            // Targets that were added later are appended, so the list may be unsorted.
-            sorted.or_else(|| self.targets.iter().position(|target| target.id == *id))?
+            // There is no index before the policies are expanded. The targets are usually sorted, but those
+            // that were added later are appended, so a miss needs a linear search.
+            let found_if_sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
+            found_if_sorted.or_else(|| self.targets.iter().position(|target| target.id == *id))?
         };
         (self.targets[index].kind != TargetKind::Removed).then_some(index)
     }

@@ -260,15 +260,15 @@ impl Genesis {
         template_names: &BTreeSet<&str>,
     ) {
         let members = pattern.max_members as usize;
-        let mut largest = pattern.stand_in();
-        largest.id = TargetId::new("x".repeat(MAX_GENERATED_ID_BYTES)).expect("the length is allowed");
+        let mut largest_member = pattern.stand_in();
+        largest_member.id = TargetId::new("x".repeat(MAX_GENERATED_ID_BYTES)).expect("the length is allowed");
         #[expect(
             clippy::mutable_key_type,
             reason = "a selector's only mutable part is a cache, which comparisons never read"
         )]
         let mut selectors = BTreeSet::new();
         for template in self.templates_for(pattern) {
-            let instance = template.instantiate(&largest, template_names);
+            let instance = template.instantiate(&largest_member, template_names);
             space.instances += members;
             space.instance_bytes += members * encoded_size(instance.as_ref().unwrap_or(template));
             selectors.extend(template.selectors());

@@ -41,6 +41,8 @@ impl Genesis {
         }
 
         self.check_rules_for_patterns()?;
+        // No proposer may have the key of an agent or a relay. Their raw bytes are compared, in the form of a
+        // `Digest`.
         let agent_keys = self.present_targets().map(|(_, target)| target.agent);
         let agent_keys = agent_keys.chain(self.patterns().iter().map(|pattern| pattern.agent));
         let agent_keys = agent_keys.map(|key| quorate_types::Digest::from_bytes(key.to_bytes()));

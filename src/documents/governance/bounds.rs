@@ -55,7 +55,7 @@ impl Genesis {
         }
         for (policy, _) in self.declarations() {
             let Some(bound) = policy.calendar_bound() else { continue };
-            if !self.binds(policy, target, now) {
+            if !self.is_bound_in_force(policy, target, now) {
                 continue;
             }
             match bound {
@@ -72,7 +72,7 @@ impl Genesis {
     }
 
     /// Returns whether a policy can change `target` by itself at `now`, so that its bound is in force.
-    fn binds(&self, declared: &Policy, target: &TargetId, now: UnixMillis) -> bool {
+    fn is_bound_in_force(&self, declared: &Policy, target: &TargetId, now: UnixMillis) -> bool {
         let Some(action) = &declared.action else { return false };
         let covers = if declared.acts_on_each_target() {
             self.policy(&instance_name(&declared.name, target)).is_some()

@@ -185,26 +185,26 @@ impl Calendar {
         let margin_minutes = if offset.is_some() { 0 } else { DAY };
 
         let mut wait_minutes = DAY;
-        // `edge` and `now` are minutes on the same scale.
-        let mut consider = |edge: u64, now: u64| {
+        // Keeps the shortest wait for any future `edge`. `edge` and `now` must be minutes on the same scale.
+        let mut shorten_wait_to = |edge: u64, now: u64| {
             if edge > now {
                 wait_minutes = wait_minutes.min(edge - now);
             }
         };
         let zone_changes = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
         for change in zone_changes {
-            consider(change.as_millis().div_ceil(MINUTE), utc_minute);
+            shorten_wait_to(change.as_millis().div_ceil(MINUTE), utc_minute);
         }
         let minute_of_day = local_minute % DAY;
         for time_of_day in self.weekly.iter().flat_map(|period| [period.from, period.to]) {
             let today = u64::from(time_of_day) % DAY; // 24:00 is 00:00.
             let tomorrow = today + DAY;
-            consider(today, minute_of_day);
-            consider(tomorrow, minute_of_day);
+            shorten_wait_to(today, minute_of_day);
+            shorten_wait_to(tomorrow, minute_of_day);
         }
         for (from, to) in &self.once {
-            consider(from.saturating_sub(margin_minutes), local_minute);
-            consider(to.saturating_add(margin_minutes), local_minute);
+            shorten_wait_to(from.saturating_sub(margin_minutes), local_minute);
+            shorten_wait_to(to.saturating_add(margin_minutes), local_minute);
         }
         utc_minute + wait_minutes
     }

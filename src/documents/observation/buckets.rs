@@ -85,13 +85,12 @@ pub enum BucketsError {
 
 impl Default for Buckets {
     fn default() -> Self {
-        let negative = Vec::new();
-        let positive = Vec::new();
         Self {
+            // Merging takes the coarser of two scales, so an empty histogram has the finest.
             scale: *VALID_SCALES.end(),
             zero: 0,
-            negative,
-            positive,
+            negative: Vec::new(),
+            positive: Vec::new(),
             ranges: ExplicitBuckets::EMPTY,
             extremes: None,
         }
@@ -192,7 +191,7 @@ impl Buckets {
     /// Returns a histogram of only the explicit buckets, with each count moved into the exponential bucket that
     /// contains its bound.
     fn explicit_buckets_as_exponential(&self) -> Self {
-        let mut explicit = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
+        let mut converted = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
             // Count each value at its bucket's upper bound, or at the lower bound for the last, open bucket.
             let bound = if *upper == BucketBound::INFINITY { lower.to_f64() } else { upper.to_f64() };
@@ -203,17 +202,17 @@ impl Buckets {
             let is_negative = bound < 0.0;
             match bucket_index_of(bound.abs(), is_negative) {
                 // The bound is effectively zero.
-                None => explicit.zero = explicit.zero.saturating_add(*count),
-                Some(index) if is_negative => explicit.negative.push((index, *count)),
-                Some(index) => explicit.positive.push((index, *count)),
+                None => converted.zero = converted.zero.saturating_add(*count),
+                Some(index) if is_negative => converted.negative.push((index, *count)),
+                Some(index) => converted.positive.push((index, *count)),
             }
         }
-        for side in [&mut explicit.negative, &mut explicit.positive] {
+        for side in [&mut converted.negative, &mut converted.positive] {
             side.sort_unstable();
             // A shift of 0 only merges the buckets that have the same index.
             *side = downscale(side, 0);
         }
-        explicit.limit_buckets(MAX_BUCKETS)
+        converted.limit_buckets(MAX_BUCKETS)
     }
 
     /// Returns whether the histogram contains no values.
@@ -320,6 +319,7 @@ impl Buckets {
         if in_buckets == 0 {
             return None;
         }
+        // Values that are in no bucket get one that covers all numbers.
         let outside_buckets = count.saturating_sub(u64::try_from(in_buckets).unwrap_or(u64::MAX));
         intervals.push(BucketInterval {
             low: Quantity::ZERO.minus(UNBOUNDED_SENTINEL),
@@ -329,6 +329,8 @@ impl Buckets {
         let total = in_buckets + u128::from(outside_buckets);
         // The quantile is the value at this position in ascending order, counted from 1.
         let rank = (total * u128::from(thousandths)).div_ceil(1_000).max(1);
+        // The quantile is lowest if every value lies at the low end of its bucket, and highest if at the high
+        // end.
         let lowest = value_at_rank(&mut intervals, rank, |interval| interval.low);
         let highest = value_at_rank(&mut intervals, rank, |interval| interval.high);
         lowest.zip(highest)
@@ -362,7 +364,7 @@ impl Buckets {
             let low = if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) };
             BucketInterval { low, high, count: *count }
         });
-        let narrow = |BucketInterval { low, high, count }| {
+        let clamp_to_extremes = |BucketInterval { low, high, count }| {
             // Adding `step` can push the lower end of a very narrow bucket past its upper end.
             let low = low.min(high);
             match self.extremes.map(|(min, max)| (min.to_quantity(), max.to_quantity())) {
@@ -374,14 +376,15 @@ impl Buckets {
             }
         };
         let zero = BucketInterval { low: Quantity::ZERO, high: Quantity::ZERO, count: self.zero };
-        negative.chain([zero]).chain(positive).chain(explicit).map(narrow).collect()
+        negative.chain([zero]).chain(positive).chain(explicit).map(clamp_to_extremes).collect()
     }
 
     /// Returns a quantile as rules 1 and 2 define it: the upper bound of the bucket that contains the
     /// quantile. Returns `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
-        // These rules have no explicit bounds, minimum or maximum, so round a histogram that has any.
+        // An exact histogram has explicit bounds, or a minimum and maximum. Rules 1 and 2 have neither, so
+        // round it first.
         if self.is_exact() {
             return self.round_to_exponential().quantile(thousandths);
         }
@@ -432,8 +435,8 @@ impl Buckets {
         if !self.ranges.is_valid() || !are_extremes_valid {
             return Err(BucketsError::Bounds);
         }
-        let most = self.exponential_bucket_count().max(self.ranges.0.len());
-        if most > MAX_BUCKETS { Err(BucketsError::Index) } else { Ok(()) }
+        let bucket_count = self.exponential_bucket_count().max(self.ranges.0.len());
+        if bucket_count > MAX_BUCKETS { Err(BucketsError::Index) } else { Ok(()) }
     }
 }
 
@@ -561,17 +564,17 @@ static BOUNDARIES_FROM_ONE_TO_TWO: LazyLock<Vec<f64>> = LazyLock::new(|| {
     (0..1 << APPROXIMATION_SCALE).map(boundary).collect()
 });
 
-/// Returns the bucket index at [`APPROXIMATION_SCALE`] for the magnitude `size`, or `None` if it is
+/// Returns the bucket index at [`APPROXIMATION_SCALE`] for a value of this `magnitude`, or `None` if it is
 /// effectively zero.
 ///
-/// For a positive value, this is the bucket with the smallest upper bound that is at least `size`. For a
-/// negative value, it is the bucket with the largest lower bound that is at most `size`.
-fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
-    // Split `size` into `mantissa * 2^exponent`, from its IEEE 754 bits.
+/// For a positive value, this is the bucket with the smallest upper bound that is at least `magnitude`. For a
+/// negative value, it is the bucket with the largest lower bound that is at most `magnitude`.
+fn bucket_index_of(magnitude: f64, is_negative: bool) -> Option<i32> {
+    // Split `magnitude` into `mantissa * 2^exponent`, from its IEEE 754 bits.
     const FRACTION_BITS: u32 = 52;
     const FRACTION_MASK: u64 = (1 << FRACTION_BITS) - 1;
     const EXPONENT_BIAS: i64 = 1_023;
-    let bits = size.to_bits();
+    let bits = magnitude.to_bits();
     let exponent = i64::try_from(bits >> FRACTION_BITS).unwrap_or(0) - EXPONENT_BIAS;
     if exponent < *REPRESENTABLE_EXPONENTS.start() {
         return None;
@@ -583,14 +586,14 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     // The fraction with the exponent bits of 1.0 is the mantissa, from 1 to 2.
     let mantissa = f64::from_bits((bits & FRACTION_MASK) | 1.0_f64.to_bits());
     // Count the boundaries below the mantissa. For a negative value, include one that equals it.
-    let steps = if negative {
-        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step <= mantissa)
+    let boundaries_below = if is_negative {
+        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|boundary| *boundary <= mantissa)
     } else {
-        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step < mantissa)
+        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|boundary| *boundary < mantissa)
     };
     // Each power of two has 2^scale buckets, and the bucket starts at the last boundary that was counted.
     let first_index_of_power = exponent << APPROXIMATION_SCALE;
-    let index_within_power = i64::try_from(steps).ok()? - 1;
+    let index_within_power = i64::try_from(boundaries_below).ok()? - 1;
     i32::try_from(first_index_of_power + index_within_power).ok()
 }
 

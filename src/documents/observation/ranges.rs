@@ -69,6 +69,7 @@ impl ExplicitBuckets {
     /// Sorts the buckets, and adds up the counts of equal ranges.
     fn from_unsorted(mut ranges: Vec<(BucketRange, u64)>) -> Self {
         ranges.sort_by_key(|(range, _)| *range);
+        // `dedup_by` passes the later of two neighbours first, and removes it if the closure returns `true`.
         ranges.dedup_by(|(range, count), (kept, total)| {
             let is_same = range == kept;
             if is_same {

@@ -46,7 +46,8 @@ impl TimeUnit {
         Self::parse(last)
     }
 
-    /// Converts an amount, unless its parts have different units.
+    /// Converts an amount in this unit to seconds. Returns `None` for `Mixed`, an amount whose parts have
+    /// different units.
     #[must_use]
     pub fn to_seconds(self, amount: Quantity) -> Option<Quantity> {
         let (factor, divisor) = match self {

@@ -37,7 +37,7 @@ impl SizeLimit {
         };
         let input = ValueRange::from_exact_value(Quantity::from_u64(initial.into()));
         // An expression must be a condition, so the formula is stored as `FORMULA == initial`. Evaluation
-        // returns the value of every step in postfix order.
+        // returns the value of every step in postfix order, so the formula's value is the third from the end.
         let no_findings = |_: &str| None;
         let values = formula.evaluate(&[Some(input)], no_findings);
         let [.., StepValue::Number(limit), _initial, _comparison] = values[..] else { return None };

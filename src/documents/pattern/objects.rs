@@ -138,18 +138,19 @@ fn names_objects(text: &str) -> bool {
     kind == Some("*") || ObjectKind::ALL.iter().any(|known| Some(known.segment()) == kind)
 }
 
-/// Returns `whole` as an ID if it is valid and short enough. Otherwise replaces its invalid characters,
+/// Returns `full_name` as an ID if it is valid and short enough. Otherwise replaces its invalid characters,
 /// shortens it and appends part of its digest.
-pub(super) fn sanitized_id(whole: &str) -> TargetId {
-    if whole.len() <= MAX_GENERATED_ID_BYTES
-        && let Ok(id) = TargetId::new(whole)
+pub(super) fn sanitized_id(full_name: &str) -> TargetId {
+    if full_name.len() <= MAX_GENERATED_ID_BYTES
+        && let Ok(id) = TargetId::new(full_name)
     {
         return id;
     }
-    let valid = whole.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
+    let valid_letters =
+        full_name.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
     // Leave space for the `-` and eight characters of the digest, which keep the ID unique.
-    let start: String = valid.take(MAX_GENERATED_ID_BYTES - 9).collect();
-    let digest = Digest::of(whole.as_bytes()).to_string();
+    let start: String = valid_letters.take(MAX_GENERATED_ID_BYTES - 9).collect();
+    let digest = Digest::of(full_name.as_bytes()).to_string();
     TargetId::new(format!("{start}-{}", &digest[..8])).expect("its length and characters are allowed")
 }
 

@@ -104,7 +104,8 @@ impl Goal {
         )]
         let mut selectors = BTreeSet::new();
         // `insert` returns false for a selector that was already added.
-        let is_reused = !series.into_iter().flatten().all(|indicator| selectors.insert(&indicator.selector));
+        let has_duplicate_series =
+            series.into_iter().flatten().any(|indicator| !selectors.insert(&indicator.selector));
         let needs_completions = self.counts_arrivals || self.work.is_some() || self.brake.is_some();
         if self.wait == Millis::ZERO || self.wait.max(self.startup) > MAX_DURATION {
             Err("a goal's `wait` must be more than 0, and `wait` and `startup` must be at most 1h")
@@ -118,7 +119,7 @@ impl Goal {
             Err(
                 "a goal with `series`, `work` or `brake` also needs `completions`, a counter of the finished jobs",
             )
-        } else if is_reused {
+        } else if has_duplicate_series {
             Err(
                 "a goal's `work`, `completions`, `backlog` and `running` must be different series; use a histogram of durations \
                  as `completions`, with `running`",
@@ -145,8 +146,8 @@ impl Goal {
             Err("a brake's `on` and `off` must differ")
         } else if self.brake.is_some() && policy.for_each.is_some() {
             Err("a goal with `for_each` cannot have a brake; write one policy for each pool that has a brake")
-        // The names of the brake's policies add a suffix to this name.
         } else if self.brake.is_some() && policy.name.len() > MAX_NAME_BYTES {
+            // The names of the brake's policies add a suffix to this name.
             Err("the name of a goal with a brake may have at most 56 characters")
         } else {
             Ok(())

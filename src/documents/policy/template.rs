@@ -135,6 +135,7 @@ impl Selector {
     /// Returns a message if a placeholder is not closed or has no value.
     pub fn fill_placeholders(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
         let fill = |text: &str| {
+            // Every part but the first starts with the key of a placeholder, and continues with plain text.
             let mut parts = text.split(PLACEHOLDER_PREFIX);
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
@@ -193,20 +194,20 @@ impl Policy {
             for_each: None,
             over: self.over,
         };
-        let rename = |name: &mut String| {
+        let refer_to_instance = |name: &mut String| {
             if templates.contains(name.as_str()) {
                 *name = instance_name(name, &target.id);
             }
         };
         if let Some(action) = &mut instance.action {
-            action.witnesses.iter_mut().for_each(rename);
+            action.witnesses.iter_mut().for_each(refer_to_instance);
             if self.acts_on_each_target() {
                 action.target = target.id.clone();
             }
         }
 
         if let Condition::Expression { expression, .. } = &mut instance.condition {
-            expression.referenced_policies_mut().for_each(rename);
+            expression.referenced_policies_mut().for_each(refer_to_instance);
         }
         for indicator in instance.indicators_mut() {
             indicator.selector.fill_placeholders(&target.id, &target.labels)?;

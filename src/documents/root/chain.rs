@@ -154,7 +154,7 @@ impl VerifiedRoot {
         let (committee, operators) = root.check_as_successor(before)?;
         let replicas = before.committee.iter().map(|(_, key)| key);
         let allowed_signers = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
-        // Verify every signature first. The two thresholds are counted below.
+        // Verify every signature first, with a threshold of one. The two real thresholds are counted below.
         let signers: BTreeSet<KeyId> =
             envelope.verify(ROOT_TYPE, allowed_signers, 1)?.signers.into_iter().collect();
         for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {

@@ -62,6 +62,7 @@ impl Genesis {
         let parameters = Parameters {
             series_limit: epoch.series_limit.unwrap_or(before.series_limit),
             checkpoint_interval: epoch.checkpoint_interval.unwrap_or(before.checkpoint_interval),
+            // This is not a timing, so a new window length must not reset it.
             changing_milli: before.changing_milli,
             ..timings
         };

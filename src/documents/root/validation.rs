@@ -83,11 +83,11 @@ impl Root {
         &self,
         owners: &[PublicKey],
     ) -> Result<(Vec<PublicKey>, Operators), RootError> {
-        let keys =
+        let replica_keys =
             decode_keys(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
         let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
         let operator_keys = decode_keys(named)?;
-        check_roles(self, owners, &keys, &operator_keys)?;
+        check_roles(self, owners, &replica_keys, &operator_keys)?;
         check_operators(self)?;
         check_api_addresses(self)?;
 
@@ -103,7 +103,10 @@ impl Root {
             self.owners.iter().map(|owner| (id(owner.ed25519), owner.name.clone())).collect();
         let limited = self.operators.iter().filter(|operator| !operator.scope.is_unlimited());
         operators.scopes = limited.map(|operator| (id(operator.ed25519), operator.scope.clone())).collect();
-        Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
+        Ok((
+            replica_keys,
+            operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone())),
+        ))
     }
 
     /// Checks that the root commits to this genesis, and that its rules, owners and operators suit it.
@@ -190,6 +193,7 @@ fn check_api_addresses(root: &Root) -> Result<(), RootError> {
     if root.replicas.iter().all(|replica| replica.api.is_none()) {
         return Ok(());
     }
+    // An API address must differ from every peer address too. Host names ignore case.
     let mut taken: BTreeSet<String> = root
         .replicas
         .iter()

@@ -27,6 +27,7 @@ impl VerifiedRoot {
         let owners = root.validate_first_root()?;
         envelope.verify(ROOT_TYPE, &owners, root.owner_threshold as usize)?;
         let (keys, operators) = root.validate_members(&owners)?;
+        // The cluster's ID is the digest of its first root.
         let cluster = Digest::of(envelope.unverified_body());
         let committee = Committee::new(cluster, root.epoch, keys)?;
         Ok(Self { root, committee, operators, envelope })

@@ -162,17 +162,19 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     if let Condition::Goal(goal) = &policy.condition {
         goal.check(policy)?;
     }
-    let is_model = matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_));
+    let computes_a_size = matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_));
     let main_series_counts_arrivals = policy.job_series().first() == Some(&JobSeries::Arrivals);
     if main_series_counts_arrivals && policy.indicator.statistic != Statistic::Increase {
         return Err("a capacity model or a goal counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
-        Some(ActionKind::Scale) if !is_model => {
+        Some(ActionKind::Scale) if !computes_a_size => {
             Err("the `scale` action needs a goal or a capacity model as the policy's condition")
         }
         Some(ActionKind::Scale) | None => Ok(()),
-        Some(_) if is_model => Err("the only action allowed with a capacity model or a goal is `scale`"),
+        Some(_) if computes_a_size => {
+            Err("the only action allowed with a capacity model or a goal is `scale`")
+        }
         Some(_) => Ok(()),
     }
 }

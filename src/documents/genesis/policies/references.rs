@@ -70,17 +70,17 @@ impl Genesis {
 pub(super) fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static str> {
     let policy = &policies[index];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
-    let mut first_other = None;
+    let mut first_other_policy = None;
     for (_, name) in expression.referenced_policies() {
         let referenced = referenced_policy(policies, index, name)?;
-        if first_other.is_none() && referenced.name != policy.name {
-            first_other = Some(referenced);
+        if first_other_policy.is_none() && referenced.name != policy.name {
+            first_other_policy = Some(referenced);
         }
     }
     let series_count = expression.names().len();
     let has_indicators = if series_count == 0 {
         // An expression without series copies the indicator of the first other policy that it refers to.
-        others.is_empty() && first_other.is_some_and(|first| policy.indicator == first.indicator)
+        others.is_empty() && first_other_policy.is_some_and(|first| policy.indicator == first.indicator)
     } else {
         // The policy's own indicator reads the first series, and `others` read the rest.
         others.len() + 1 == series_count

@@ -72,9 +72,10 @@ impl Expression {
         found: impl Fn(&str) -> Option<Truth>,
     ) -> Vec<StepValue> {
         let mut values: Vec<StepValue> = Vec::with_capacity(self.steps.len());
-        let mut operands: Vec<StepValue> = Vec::new();
+        // The steps are in postfix order, so each takes its operands from the top of this stack.
+        let mut stack: Vec<StepValue> = Vec::new();
         for (at, step) in self.steps.iter().enumerate() {
-            let step_operands = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+            let step_operands = stack.split_off(stack.len().saturating_sub(step.operand_count()));
             let value = match step {
                 ExpressionStep::Number(number) => {
                     Some(StepValue::Number(ValueRange::from_exact_value(*number)))
@@ -101,10 +102,10 @@ impl Expression {
                 | ExpressionStep::Compare(_) => first_unknown_operand(&step_operands)
                     .or_else(|| evaluate_numeric(step, &numeric_operands(&step_operands))),
             };
-            // A step without a value is recorded as the origin of the unknown result.
+            // `Unknown` holds the index of the step that first lacked a value, so that a report can name it.
             let value = value.unwrap_or(StepValue::Unknown(at));
             values.push(value);
-            operands.push(value);
+            stack.push(value);
         }
         values
     }
