@@ -338,7 +338,9 @@ impl OperatorRequest {
         Ok(Envelope::new(kind, body, vec![(signer, sign(&message)?)]))
     }
 
-    /// Returns the request that suspends an operator's key. It is the same at any time and in any epoch.
+    /// Returns the request that suspends an operator's key. It is the same at any time and in any epoch. Its
+    /// epoch, counter and expiry are placeholders that replicas ignore, so that it can be signed in advance
+    /// (FOLD-O22).
     #[must_use]
     pub const fn suspension(cluster: Digest, keyid: KeyId) -> Self {
         Self {
@@ -563,7 +565,8 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         {
             Err(refused("the request must name at least one target".to_owned()))
         }
-        // A key's ID is its digest. The two sides are also equal if both are absent.
+        // Refuse to bind and unbind the same key, whose ID is its digest. If the request names neither key,
+        // both sides are `None`, so that is refused too.
         OperatorAction::ChangeAgents { bind, unbind, .. }
             if bind.map(|key| Digest::of(key.as_bytes())) == *unbind =>
         {

@@ -225,9 +225,9 @@ impl VerifiedCase {
     ) -> Option<Self> {
         // Honest replicas at different heights sign different bodies, so collect the signatures of each body.
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
-        let threshold = 1;
         let keys = || committee.iter().map(|(_, key)| key);
-        let has_valid_signature = |envelope: &Envelope| envelope.verify(CASE_TYPE, keys(), threshold).is_ok();
+        // One valid signature admits an answer. The f + 1 are required of the combined envelope below.
+        let has_valid_signature = |envelope: &Envelope| envelope.verify(CASE_TYPE, keys(), 1).is_ok();
         for envelope in answers.into_iter().filter_map(parse_envelope).filter(has_valid_signature) {
             by_body
                 .entry(envelope.unverified_body().to_vec())

@@ -15,9 +15,9 @@ use quorate_types::{
     StatementKind, View, statement_bytes,
 };
 
-/// For evidence about a proposal, returns whether the signer was allowed to propose, assuming that the
-/// proposal's certificates are valid. The signer must be the view's leader, and the certificates must justify
-/// entering the view (HS-B2). Returns `true` for other kinds of evidence.
+/// Returns whether the signer of a proposal had the right to propose, assuming that its certificates are
+/// valid. The signer must be the view's leader, and hold a quorum certificate or a timeout certificate of the
+/// previous view (HS-B2). Evidence of any other kind cannot dispute that right, so it gives `true`.
 #[must_use]
 pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };

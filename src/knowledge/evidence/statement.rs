@@ -139,6 +139,7 @@ pub(super) fn classify_statement(
     committee: &Committee,
 ) -> Result<(EvidenceKind, StatementSlot), EvidenceError> {
     let statement = decode_statement(signed)?;
+    // A signature names the protocol that it was made for: the committee's, or a fixed ID outside consensus.
     let consensus = committee.protocol().number();
     let (kind, protocol) = match statement.kind {
         StatementKind::Vote | StatementKind::Prepare | StatementKind::Commit => {

@@ -76,7 +76,8 @@ impl AgreedTime {
         // There is no agreed time until a quorum of replicas has signed a time.
         let reached_by_honest = *times.get(self.size.weak_quorum() - 1)?;
         let reached_by_quorum = *times.get(self.size.quorum() - 1)?;
-        // The second bound keeps f + 1 fast clocks from moving agreed time far ahead of the others.
+        // Any f + 1 replicas include an honest one, so faulty clocks alone cannot advance the time. The
+        // second bound keeps f + 1 fast clocks from moving it far ahead of the others.
         let candidate = reached_by_honest.min(reached_by_quorum.plus(window.times(2)));
         if self.now.is_some_and(|now| candidate <= now) {
             return None;

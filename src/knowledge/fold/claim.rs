@@ -103,7 +103,8 @@ impl AgentReportedState {
         // A mismatch that is already recorded keeps its start.
         let new_dispute = StateMismatchStart { from: window_end, since: closed.closed_at };
         let dispute = *self.dispute.get_or_insert(new_dispute);
-        // FOLD-D3: correct series would have caught up with the claim in this time.
+        // FOLD-D3: metrics lag behind a change, so tolerate a mismatch for the target's cooldown or for as
+        // long as an old sample stays valid (`longest_hold`), whichever is longer.
         let tolerated = target.cooldown.max(parameters.longest_hold);
         if window_end.since(dispute.from) < tolerated {
             return None;

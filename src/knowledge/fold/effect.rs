@@ -138,8 +138,8 @@ impl PlanAwaitingEvaluation {
         }
         let history = self.policy.and_then(|index| histories.get(index));
         let Some((policy, history)) = self.policy(genesis).zip(history) else { return false };
-        // Only a threshold is compared with a baseline. It catches up for one export interval, less one
-        // window.
+        // Only a threshold is compared with a baseline. The period starts with the plan, and lasts for the
+        // senders' export interval less one window.
         let is_catching_up = matches!(policy.condition, Condition::Threshold { .. })
             && end.plus(genesis.parameters.window) < plan.issued_at.plus(history.learned_interval());
         if is_catching_up && has_worsened(&policy.condition, &self.baseline, &history.recent_values()) {
@@ -363,6 +363,7 @@ fn evaluate_threshold_effect(
     now: IndicatorObservation,
     before: &[IndicatorObservation],
 ) -> PlanEffect {
+    // Each value is a range, so a comparison holds only if it does for the whole range.
     let (all_healthy, none_healthy) = match side {
         ThresholdSide::Above => (now.value.high <= leave, now.value.low > leave),
         ThresholdSide::Below => (now.value.low >= leave, now.value.high < leave),

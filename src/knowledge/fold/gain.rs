@@ -29,7 +29,7 @@ impl TargetRecord {
     /// the plan was waiting for the measurement of its gain in throughput. A plan that did not help is not
     /// rolled back and causes no backoff, because analysis itself steps back and probes again.
     pub(super) fn settle_gain(&mut self, effect: PlanEffect, genesis: &Genesis) -> Option<FoldChange> {
-        self.tracking.awaits_gain_until.take()?;
+        self.tracking.awaits_gain_until.take()?; // Ends the wait, if there is one.
         let newest = self.newest.as_ref()?;
         let target = newest.document().target.clone();
         let seq = newest.document().seq;

@@ -163,7 +163,7 @@ impl Inventory {
             inventory.last_missing = stored.missing.keys().cloned().collect();
             stored.skipped = list.skipped;
             let capacity = (pattern.max_members as usize).saturating_sub(member_count);
-            inventory.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
+            inventory.classify_new_objects(list.new, capacity, pattern, genesis, &mut stored);
         }
         inventory.lists.insert(signer, stored);
     }
@@ -194,6 +194,7 @@ impl Inventory {
     /// engine's objects (FOLD-M5). Each agent key has its own list.
     pub(super) fn due_to_retire(&self, pattern: &str, now: UnixMillis) -> Vec<TargetId> {
         let lists = self.patterns.get(pattern).into_iter().flat_map(|known| known.lists.values());
+        // A list is live while it is recent, so an agent that no longer sends lists is ignored.
         let live = Vec::from_iter(lists.filter(|list| list.is_live(now)));
         let is_gone = |id: &&TargetId| {
             live.iter().all(|list| {
@@ -216,7 +217,7 @@ impl Inventory {
             Vec::from_iter(inventory.lists.values_mut().flat_map(|list| std::mem::take(&mut list.joining)));
         // A target may have taken an object's name since the object was listed.
         let new = objects.iter().filter(|object| new_target_id(object, pattern, genesis).is_some());
-        let members = new.filter_map(|object| inventory.admit(object, pattern, genesis).ok());
+        let members = new.filter_map(|object| inventory.member_definition(object, pattern, genesis).ok());
         members.map(|member| (member.id.clone(), member)).collect()
     }
 
@@ -301,7 +302,7 @@ fn missing_members_since(
 impl PatternInventory {
     /// Adds each new object to `list.joining`, or to `list.skipped` with the reason. At most `capacity`
     /// objects may join.
-    fn sort_new_objects(
+    fn classify_new_objects(
         &self,
         objects: Vec<ListedObject>,
         capacity: usize,
@@ -315,7 +316,7 @@ impl PatternInventory {
             if !handled_ids.insert(id.clone()) {
                 continue;
             }
-            match self.admit(&object, pattern, genesis) {
+            match self.member_definition(&object, pattern, genesis) {
                 Ok(_) if list.joining.len() < capacity => list.joining.push(object),
                 Ok(_) => list.skipped.entry(SkippedObjects::OVER_LIMIT.to_owned()).or_default().add(id),
                 Err(why) => list.skipped.entry(why.to_string()).or_default().add(id),
@@ -323,9 +324,10 @@ impl PatternInventory {
         }
     }
 
-    /// Returns an object's definition as a member. A returning pool gets the limits of its first size, if they still
-    /// fit, so that growing and returning does not raise them.
-    fn admit(
+    /// Returns the target that an engine's object would become as a member of the pattern. A pool's limits
+    /// derive from its size when it joins. So a retired pool that returns gets the limits of its first size,
+    /// if they are still valid, or else growing and returning would raise them.
+    fn member_definition(
         &self,
         object: &ListedObject,
         pattern: &Pattern,

@@ -12,8 +12,9 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// Returns the configuration of `signed` with the `wanted` targets, each at the index that it has in `current`. New
-/// ones first take the indexes that were already vacant (FOLD-F8).
+/// Returns the configuration `signed` with its targets replaced by `wanted`. State is stored by a target's
+/// index, so each target keeps the index that it has in `current`. New ones fill the vacant indexes, and the
+/// rest are appended (FOLD-F8).
 pub(super) fn place_targets(
     signed: &Genesis,
     current: &[Target],
@@ -53,7 +54,8 @@ pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<
         }
     }
     let mut wanted = present_targets_by_id(signed);
-    let members = members_under(signed, current, |pattern, target| pattern.owner == target.owner);
+    let has_same_owner = |pattern: &Pattern, target: &Target| pattern.owner == target.owner;
+    let members = members_under(signed, current, has_same_owner);
     wanted.extend(members.into_iter().map(|member| (member.id.clone(), member)));
     place_targets(signed, &current.targets, wanted)
         .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))

@@ -88,14 +88,16 @@ pub fn verify_next_root(
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
 
+    // The current policies, targets and sources must stay valid under the rules and parameters of the new
+    // root.
     let rules = check_next_rules(next.root(), genesis.rules)?;
-    let conflicts_with_configuration = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
+    let to_conflict_refusal = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
     let next_genesis = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
     if !genesis.rules.roots_change_parameters() && next_genesis.parameters != genesis.parameters {
         return Err(RootRefusal::ParametersTooSoon);
     }
-    next_genesis.check().map_err(|error| conflicts_with_configuration(&error))?;
-    next.check_current_genesis(genesis).map_err(|error| conflicts_with_configuration(&error))?;
+    next_genesis.check().map_err(|error| to_conflict_refusal(&error))?;
+    next.check_current_genesis(genesis).map_err(|error| to_conflict_refusal(&error))?;
 
     let is_rules_3_or_later = rules.authenticates_by_key();
     if is_rules_3_or_later {
@@ -124,6 +126,7 @@ fn check_root_keeps_targets_controlled(
     // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
     let is_urgent = next.root().standby || next.root().recovery.is_some();
     let excuses_uncontrolled = is_urgent && genesis.rules.authenticates_by_key();
+    // Given the configuration `before`, the check skips the targets that had no operator in it.
     let before = excuses_uncontrolled.then_some((genesis, operators));
     // A standby root is checked as if no key were suspended.
     let no_keys = BTreeSet::new();

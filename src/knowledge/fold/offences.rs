@@ -80,15 +80,16 @@ impl EvidenceLog {
     pub(super) fn is_valid(&self, committee: &Committee) -> bool {
         let is_within_limit =
             self.proofs.values().all(|proofs| (1..=MAX_PROOFS_PER_KIND).contains(&proofs.len()));
-        // The stored offender, kind, subject and digest must be those that the evidence proves.
-        is_within_limit
-            && self.iter().all(|proven| {
-                let ProvenOffence { offender, kind, slot, proof } = proven;
-                VerifiedEvidence::verify(proof.evidence.clone(), committee).is_ok_and(|verified| {
-                    (verified.offender(), verified.kind(), verified.slot(), verified.digest())
-                        == (offender, kind, slot, proof.digest)
-                })
-            })
+        let proves_what_is_stored = |ProvenOffence { offender, kind, slot, proof }: ProvenOffence<'_>| {
+            let Ok(verified) = VerifiedEvidence::verify(proof.evidence.clone(), committee) else {
+                return false;
+            };
+            verified.offender() == offender
+                && verified.kind() == kind
+                && verified.slot() == slot
+                && verified.digest() == proof.digest
+        };
+        is_within_limit && self.iter().all(proves_what_is_stored)
     }
 
     /// Returns all proven offences, ordered by replica, kind and subject.

@@ -608,6 +608,8 @@ fn check_pools_are_scaled(targets: &BTreeSet<TargetId>, genesis: &Genesis) -> Re
     }
 }
 
+/// Builds the refusal for an operator who does not act for the target's `owner`. `also` is extra text for the
+/// message, and may be empty.
 fn not_permitted_refusal(
     operator: &Operator,
     target: &TargetId,

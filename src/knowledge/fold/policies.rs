@@ -228,8 +228,8 @@ pub fn requested_change_digest(
     }
 
     // Pair each requested value with the one that it replaces.
-    let current = in_force.signed_targets();
-    let targets = targets.map(|targets| targets.pair_with_current(&current));
+    let current_targets = in_force.signed_targets();
+    let targets = targets.map(|targets| targets.pair_with_current(&current_targets));
     let relays = sources.map(|change| (&in_force.relays, &change.relays));
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
@@ -268,8 +268,8 @@ pub(super) fn validate_change(
 }
 
 /// Validates a change against a genesis without pattern members. Returns the resulting genesis, the change's
-/// digest, and the owners that must sign: `of_narrower` for targets whose limits only tighten, and `of_wider`
-/// for anything else.
+/// digest, and the owners that must sign. Those are in two groups: `of_narrower` has the owners of targets
+/// whose limits only tighten, and `of_wider` the owners of anything else that changes.
 fn validate_signed_change(
     change: &RequestedChange<'_>,
     parties: EpochContext<'_>,
@@ -278,6 +278,7 @@ fn validate_signed_change(
     let RequestedChange { in_force, policies: list, targets, sources, times } = *change;
     let genesis = parties.genesis;
     let current_digest = genesis.policies_digest();
+    // The signer must have seen the policies that the change replaces.
     if in_force != current_digest {
         return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: current_digest });
     }
@@ -394,7 +395,8 @@ fn check_proposers(
     Ok(())
 }
 
-/// Checks that each new pattern's agent has a key of its own, and that the others keep what identifies them.
+/// Checks that each new pattern's agent key has no other role, and that each pattern that already exists may
+/// be replaced by its `wanted` definition.
 fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     for pattern in &wanted.patterns {

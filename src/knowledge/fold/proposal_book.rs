@@ -81,13 +81,13 @@ impl ProposalBook {
         let newest_last: BTreeSet<_> =
             finished.map(|proposal| (proposal.updated_ms, proposal.id, proposal.author.keyid)).collect();
         let mut kept_by_author = BTreeMap::<KeyId, usize>::new();
-        let mut kept = 0;
+        let mut kept_in_total = 0;
         let mut dropped = BTreeSet::new();
         for (_, id, author) in newest_last.into_iter().rev() {
-            let count = kept_by_author.entry(author).or_default();
-            if *count < KEPT_PER_AUTHOR && kept < MAX_KEPT {
-                *count += 1;
-                kept += 1;
+            let kept_of_author = kept_by_author.entry(author).or_default();
+            if *kept_of_author < KEPT_PER_AUTHOR && kept_in_total < MAX_KEPT {
+                *kept_of_author += 1;
+                kept_in_total += 1;
             } else {
                 dropped.insert(id);
             }

@@ -73,7 +73,8 @@ impl Provenance {
         self.changes.pop();
     }
 
-    /// Records a newly logged plan as the target's newest change.
+    /// Records a newly logged plan as the target's newest change. The earlier changes stay, because any of
+    /// them may be in force until a receipt shows otherwise.
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
         self.obsolete = None; // Whatever made the previous plan obsolete does not affect this one.
 

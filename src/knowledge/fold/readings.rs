@@ -263,7 +263,8 @@ impl IndicatorHistory {
         newest.map_or(UnixMillis::ZERO, |window| window.end_time(length))
     }
 
-    /// Returns how the indicator is read in `window`, under rules 4.
+    /// Returns the query that merges the indicator's value from the reports of `window`, under rules 4.
+    /// `length` is the duration of a window.
     pub(super) fn query(&self, usage: IndicatorUsage, window: WindowIndex, length: Millis) -> Query {
         let last_sampled_at =
             self.values.back().map_or(window.start(length), |last| last.window.end_time(length));
@@ -383,13 +384,15 @@ impl IndicatorHistory {
         };
     }
 
-    /// Stores the export interval that the reports state. It does not shrink during a silence, in which the
-    /// slowest sender expires first.
+    /// Stores the export interval that the reports state, where zero means that no sender's interval is
+    /// known. It may shrink only in a window with a new sample. During a silence, the slowest sender expires
+    /// first, which would lower the stated interval.
     fn record_interval(&mut self, merged: &MergedIndicator, parameters: &Parameters) {
         let Some(stated) = merged.interval else { return };
         let learned = self.learned_interval();
         let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
-        let interval = if stated > Millis::ZERO {
+        let is_stated_known = stated > Millis::ZERO;
+        let interval = if is_stated_known {
             if merged.is_sampled { stated } else { stated.max(learned) }
         } else {
             // No sender has a known interval. If all samples now come from such senders, the earlier ones have
@@ -419,11 +422,13 @@ impl IndicatorHistory {
         match (usage.silence, &gaps[..]) {
             // The policy does not wait for silence.
             (None, _) => export_interval,
-            // Tasks that export once have no interval. Neither have new workers, which may be slower than they look.
+            // Three gaps, but no known export interval: the senders are tasks that export once, or new
+            // workers that may be slower than they look. So assume the slowest rhythm.
             (Some(_), [_, _, longest]) if export_interval == Millis::ZERO => {
                 longest_export_interval(parameters.longest_hold).max(*longest)
             }
-            // One long gap after regular exports was an outage. Two show that only tasks are left, or a crash loop.
+            // A single long gap was an outage. A long median means that two were long, so long gaps are now
+            // normal: only tasks are left, or the sender is in a crash loop.
             (Some(Silence::NoSamples), [_, median, longest]) if *median > parameters.longest_hold => {
                 (*longest).min(median.times(MAX_GAP_RATIO))
             }

@@ -131,19 +131,19 @@ impl TargetRecord {
             && self.state.recent_plans.len() <= MAX_PLANS_PER_HOUR as usize;
         // These two are derived for each snapshot, and are never stored.
         let has_derived_fields = self.state.judging.is_some() || self.state.changing_until.is_some();
-        let contradicts_no_claim = self.state.contradiction.is_some() && self.claim.is_none();
+        let has_contradiction_without_claim = self.state.contradiction.is_some() && self.claim.is_none();
         matches_newest_plan
             && is_pending_valid
             && is_within_size_limits
             && !has_derived_fields
-            && !contradicts_no_claim
+            && !has_contradiction_without_claim
             && self.evaluations_are_consistent(target, genesis)
     }
 
     /// Returns whether the stored results and shadow plans (advice) belong to policies that act on this
     /// target, each shadow plan's baseline is within its size limit, and any failed plan is the newest one.
     fn evaluations_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
-        let acts_here = |name: &String| {
+        let acts_on_target = |name: &String| {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
         };
@@ -158,7 +158,7 @@ impl TargetRecord {
         let is_baseline_bounded = |record: &AdviceRecord| {
             record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= MAX_RECENT_VALUES)
         };
-        self.state.records.keys().chain(self.state.advice.keys()).all(acts_here)
+        self.state.records.keys().chain(self.state.advice.keys()).all(acts_on_target)
             && self.state.advice.values().all(is_baseline_bounded)
             && is_failed_plan_newest
     }

@@ -101,6 +101,7 @@ impl RemovedStops {
         stop: impl FnOnce(&mut TargetControls),
     ) {
         let stand_in = pattern.stand_in();
+        // Load the kept stops into temporary controls, so that `stop` merges with them, and store the result.
         let mut controls = TargetControls::for_new_target(&stand_in, rules);
         self.restore(&stand_in.id, &mut controls);
         stop(&mut controls);

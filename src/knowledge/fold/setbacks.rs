@@ -81,10 +81,10 @@ impl TemplateFailures {
             targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
             let (template_name, pattern) = split_halt_name(name);
             let template = genesis.templates().iter().find(|known| known.policy.name == template_name);
-            let should_halt = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
-                && template.is_some_and(|template| {
-                    targets.len() * HALT_RATIO_DENOMINATOR >= count_changed(template, pattern)
-                });
+            let is_large_share =
+                |template| targets.len() * HALT_RATIO_DENOMINATOR >= count_changed(template, pattern);
+            let should_halt =
+                targets.len() >= MIN_FAILED_TARGETS_TO_HALT && template.is_some_and(is_large_share);
             if should_halt && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
                 halted.push((template_name.to_owned(), targets[0].clone()));
@@ -109,18 +109,18 @@ impl TemplateFailures {
     pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
         let is_unchanged =
             |new: &Policy| before.iter().any(|old| is_same_but_for_timing(old, new, genesis.rules));
-        let stays = |name: &String| {
+        let is_template_unchanged = |name: &String| {
             let (template_name, _) = split_halt_name(name);
             let mut templates = genesis.templates().iter();
             templates.any(|template| template.policy.name == template_name && is_unchanged(&template.policy))
         };
         self.recent.retain(|name, targets| {
             targets.retain(|target, _| genesis.target_index(target).is_some());
-            stays(name)
+            is_template_unchanged(name)
         });
         self.halts.retain(|name, halt| {
             halt.targets.retain(|target| genesis.target_index(target).is_some());
-            stays(name) && !halt.targets.is_empty()
+            is_template_unchanged(name) && !halt.targets.is_empty()
         });
 
         self.rekey_halts(genesis);

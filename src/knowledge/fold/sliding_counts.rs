@@ -48,8 +48,9 @@ struct EventBucket {
 }
 
 impl SlidingCount {
-    /// Raises the lower end of the count by each increase that began at or after `period_start`. An increase's
-    /// age counts windows of this `length` back from `window_start`.
+    /// Raises the lower end of the count by each increase that certainly lies in the sliding period, because
+    /// it began at or after `period_start`. An increase covers the time since its sender's previous export,
+    /// and its age is the number of windows of this `length` by which that export precedes `window_start`.
     fn add_certain_increases(
         &mut self,
         merged: &MergedIndicator,
@@ -174,6 +175,8 @@ impl SlidingCounts {
             ThresholdSide::Above => silent_since,
             ThresholdSide::Below => start,
         };
+        // `covered` is the start and end of the newest period without a missed window. It starts at zero if
+        // none was ever missed.
         let new_count = SlidingCount { covered: (first_covered, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);
@@ -190,6 +193,7 @@ impl SlidingCounts {
             genesis.policies[index].condition,
             Condition::Threshold { leave, .. } if sum.low >= leave
         );
+        // The sum is current in every window, even without a new sample.
         merged.is_sampled = true;
 
         merged.outcome = sum_to_outcome(sum, side, has_gap, has_enough_events);
@@ -215,6 +219,7 @@ impl SlidingCounts {
             let handled_until = until(policy)?.plus(offset);
             let (handled, unhandled): (Vec<&EventBucket>, Vec<&EventBucket>) =
                 count.buckets.iter().partition(|bucket| bucket.first < handled_until);
+            // The policy is listed if the unhandled events alone do not reach its threshold, `enter`.
             let events = unhandled.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
             (!handled.is_empty() && events.low < enter).then(|| policy.name.clone())
         })

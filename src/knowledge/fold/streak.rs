@@ -170,6 +170,8 @@ impl Streak {
     /// Events may be lost in such an outage. A lookback is the longest time for which a value is held without
     /// a new sample.
     pub(super) fn follow_source(&mut self, is_sending: bool, span: Span) {
+        // The start and end of the newest period in which the source sent without a break of over one
+        // lookback.
         let (sending_since, last_sent) = self.sending;
         let is_interrupted = span.start.since(last_sent) > span.lookback;
         if is_sending {
@@ -257,9 +259,10 @@ impl Streak {
     fn add_successes(&mut self, successes: &MergedIndicator, span: Span) {
         self.record_missed_successes(successes, span);
 
-        // The youngest increase is first. Failures that were exported before its period began preceded the
-        // success.
+        // An increase covers the period since its sender's previous export, and the one whose period began
+        // last is first. Failures that were exported before that period preceded the success.
         if let Some((age, _)) = successes.increases.first() {
+            // `start_of` is the start of the window of the sender's previous export, so add one window.
             let success_period_start = span.start_of(*age).plus(span.length());
             self.batches.retain(|batch| batch.exported > success_period_start);
             // The events of an earlier gap no longer matter, so drop the totals from before it.
@@ -274,11 +277,14 @@ impl Streak {
         }
     }
 
-    /// Stores the window's failures as a batch. They are certain only if no success can have followed them.
+    /// Stores the window's failures as a batch, with a count of the possible and of the certain ones. A
+    /// failure is certain only if its export period began after the last possible success (`doubt_until`), so
+    /// that no success can have followed it.
     fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
         self.update_export_interval(failures, successes, span);
         let MergeOutcome::Value(total) = failures.outcome else { return };
         let has_success = may_have_risen(successes);
+        // The batch counts only once every sender has had the time to export a later success.
         let due = span.end.plus(overdue_after(self.interval));
         let mut batch = Batch {
             began: span.start,
@@ -358,7 +364,8 @@ impl Streak {
         }
     }
 
-    /// Adds the events that the running totals show for the gap from `since` to `until` (FOLD-R12).
+    /// Adds the events that were `missed` in a gap in the data from `since` to `until`, as the counters'
+    /// running totals show them (FOLD-R12).
     fn add_gap(&mut self, missed: GapContents, since: UnixMillis, until: UnixMillis, span: Span) {
         // A success in the gap ends the failures before it. Even a possible one makes them uncertain.
         match missed.has_success {
@@ -366,6 +373,7 @@ impl Streak {
                 self.batches.retain(|batch| batch.exported > since);
                 self.record_possible_success(until);
             }
+            // The totals cannot be compared, so there may have been a success.
             None => self.record_possible_success(until),
             Some(false) => {}
         }

@@ -116,8 +116,9 @@ impl Streaks {
     }
 }
 
-/// Updates a streak from the pause cap of its `group`, the template instances that share that cap. At the cap,
-/// a resume within the group lowers the count to one below the threshold.
+/// Passes on to a streak whether its `group` of template instances has paused as many targets as it may, and
+/// whether one of them was resumed. If both hold, the count drops to one below the threshold, so that this
+/// target is paused only if it fails again.
 fn follow_pause_cap(
     streak: &mut Streak,
     failing: &Failing,

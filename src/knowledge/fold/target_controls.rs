@@ -114,8 +114,8 @@ impl TargetControls {
             return;
         }
 
-        // Old counters prevent replays of receipts. Only the initial key is bound, and one slot is reserved
-        // for it.
+        // Keep the former keys, because their counters prevent replays of receipts. Only the initial key is
+        // bound, and one slot is reserved for it.
         let initial_key = target.agent.id();
         let mut free_slots = MAX_KEYS_EVER_BOUND - 1;
         for (id, mut agent) in former_keys {
@@ -313,10 +313,10 @@ impl TargetControls {
         &mut self,
         by: KeyId,
         stop: OperatorStop,
-        new: StopDetails,
+        new_details: StopDetails,
     ) -> &mut OperatorStop {
         // An earlier stop without stored details has no reason and no end.
-        let old =
+        let old_details =
             self.stop_details.remove(&by).or_else(|| self.stops.contains_key(&by).then(StopDetails::default));
         // FOLD-O26: the stop that ends later decides, and one without an end lasts longest.
         let ends_later = |one: &StopDetails, other: &StopDetails| match (one.until, other.until) {
@@ -324,9 +324,9 @@ impl TargetControls {
             (None, Some(_)) => true,
             (Some(one), Some(other)) => one > other,
         };
-        let (longer, shorter) = match old {
-            Some(old) if ends_later(&old, &new) => (old, new),
-            old => (new, old.unwrap_or_default()),
+        let (longer, shorter) = match old_details {
+            Some(old_details) if ends_later(&old_details, &new_details) => (old_details, new_details),
+            old_details => (new_details, old_details.unwrap_or_default()),
         };
         let details = StopDetails { reason: longer.reason.or(shorter.reason), ..longer };
         // Empty details are not stored.

@@ -222,18 +222,23 @@ impl TargetTable {
 
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
+            // A failed plan names its policy by digest. If only the policy's timing changed, follow it to its
+            // new digest.
             if let Some(failed) = &mut record.state.failed {
                 failed.policy = mapping.retimed_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
             }
             if record.state.recent_plans.last().is_some_and(|plan| !is_unchanged(&plan.policy)) {
-                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
+                // FOLD-F3: the gain from workers that a changed policy added is no longer awaited.
+                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
             }
             changes.extend(mapping.update_pending_plan(record, &target.id));
             // FOLD-F4: operators have reviewed a changed policy, so its past results are cleared.
-            record.state.records.retain(|name, _| is_unchanged(name)); // FOLD-F4
-            record.state.advice.retain(|name, _| is_unchanged(name)); // FOLD-F4
-            record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some()); // FOLD-S6
-            record.state.failed.take_if(|failed| !mapping.current_digests.contains(&failed.policy)); // FOLD-F4
+            record.state.records.retain(|name, _| is_unchanged(name));
+            record.state.advice.retain(|name, _| is_unchanged(name));
+            // FOLD-S6: events stay handled for as long as a policy of that name exists.
+            record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some());
+            // FOLD-F4: the failed plan of a changed or removed policy is no longer rolled back.
+            record.state.failed.take_if(|failed| !mapping.current_digests.contains(&failed.policy));
         }
         changes
     }
@@ -296,6 +301,8 @@ struct PolicyMapping<'a> {
 }
 
 impl<'a> PolicyMapping<'a> {
+    /// Matches the policies from `before` a change with those in `genesis`. Each is unchanged, retimed (only
+    /// its `cooldown` or `verify_within` differs), or else counts as removed.
     fn new(before: &'a [Policy], genesis: &'a Genesis) -> Self {
         let mut mapping = Self {
             before,
@@ -335,7 +342,8 @@ impl<'a> PolicyMapping<'a> {
         let pending = record.pending.as_mut()?;
         let old_index = pending.policy?;
         pending.policy = if pending.applied || is_rollback {
-            // FOLD-F4: such a plan is still evaluated if only the timing has changed.
+            // FOLD-F4: an applied plan or a rollback is still evaluated if only its policy's timing has
+            // changed.
             self.index_despite_timing(old_index)
         } else {
             self.unchanged_index(old_index)

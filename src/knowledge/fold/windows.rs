@@ -234,9 +234,12 @@ impl OpenWindows {
         };
         let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
             let has_quorum = reports.len() >= size.quorum();
-            reports.len() == size.replicas() // FOLD-W6a
-                || (has_quorum && agreed.has_passed(quorum_close_time(window, parameters))) // FOLD-W6b
-                || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
+            let has_all_reports = reports.len() == size.replicas();
+            let has_waited_for_the_rest = agreed.has_passed(quorum_close_time(window, parameters));
+            let is_past_deadline = agreed.has_passed(window_deadline(window, parameters));
+            has_all_reports // FOLD-W6a
+                || (has_quorum && has_waited_for_the_rest) // FOLD-W6b
+                || is_past_deadline // FOLD-W6c
                 || (has_quorum && lacks_only_down_replicas(reports)) // FOLD-W6d
         };
         let mut newest_final = None;
@@ -264,9 +267,9 @@ impl OpenWindows {
         parameters: &Parameters,
     ) -> bool {
         // After a restart, a replica lists every series as incomplete, so its report does not help a merge.
-        let is_informed =
+        let is_useful =
             |report: &&StoredReport| report.summary.incomplete_series().is_none_or(|list| !list.everything);
-        let informed = reports.values().filter(is_informed).count();
+        let useful = reports.values().filter(is_useful).count();
 
         let is_pending = |replica: &ReplicaIndex| {
             let is_up =
@@ -277,13 +280,14 @@ impl OpenWindows {
             is_up && !has_moved_on()
         };
         let pending = (0..).map(ReplicaIndex::new).take(size.replicas()).filter(is_pending).count();
+        // Wait a few windows beyond the time at which reports are due, but never past the window's deadline.
         let wait_until = window
             .end_time(parameters.window)
             .plus(parameters.grace)
             .plus(parameters.window.times(PENDING_REPORT_WINDOWS))
             .min(window_deadline(window, parameters));
         let needs_pending_reports =
-            !has_enough_reports(size, informed) && has_enough_reports(size, informed + pending);
+            !has_enough_reports(size, useful) && has_enough_reports(size, useful + pending);
         needs_pending_reports && !agreed.has_passed(wait_until)
     }
 
@@ -423,8 +427,8 @@ pub(super) fn is_selector_too_new(
 ) -> bool {
     let has_selector = |report: &&StoredReport| {
         // `Ok(None)` means that the report uses the current selection.
-        let named = selections.lookup(report.header.selection);
-        named.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
+        let selection = selections.lookup(report.header.selection);
+        selection.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
     };
     let with_selector = reports.values().filter(has_selector).count();
     // If every report has the selector, a shortage of reports is not due to its age.
@@ -469,7 +473,8 @@ fn may_lack_source(missed: &MissedSamples, source: Option<&SourceId>, genesis: &
         return false;
     }
     if matches!(unconfirmed, UnconfirmedSources::Marked { .. }) {
-        // A bitmap includes every source until it is resolved. That is slow, so it is done last.
+        // `Marked` holds the sources as a bitmap, which counts as including all of them until it is resolved
+        // against the named sources. That is slow, so it is done last.
         return unconfirmed.resolve_bitmap(&genesis.named_sources()).includes(source);
     }
     true

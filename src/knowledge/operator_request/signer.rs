@@ -13,8 +13,9 @@ pub(super) struct NonOperatorSigner {
 }
 
 impl NonOperatorSigner {
-    /// Returns the owner or proposer whose key the envelope's first signature names, without verifying it.
-    /// An owner counts only if `accepts_owner` returns true.
+    /// Returns the owner or proposer whose key the envelope's first signature names, without verifying it. An
+    /// owner counts only if `accepts_owner` returns true. Otherwise an operator's key or an unknown one gives
+    /// `None`.
     pub(super) fn find(
         envelope: &Envelope,
         operators: &Operators,

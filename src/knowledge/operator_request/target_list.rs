@@ -224,15 +224,19 @@ fn has_limits_within(one: &TargetKind, other: &TargetKind) -> bool {
         | TargetKind::Removed => None,
     };
     match (one, other) {
-        (TargetKind::Tasks { most, within }, TargetKind::Tasks { most: other_most, within: others }) => {
-            most <= other_most && within <= others
+        (
+            TargetKind::Tasks { most, within },
+            TargetKind::Tasks { most: other_most, within: other_within },
+        ) => {
+            // The number of tasks that one plan may retry, and the age of the failures that it may retry.
+            most <= other_most && within <= other_within
         }
         (TargetKind::Choice { values, .. }, TargetKind::Choice { values: others, .. }) => {
             values.iter().all(|value| others.contains(value))
         }
         (one, other) => match (limits(one), limits(other)) {
-            (Some((min, max, step)), Some((other_min, other_max, other_step))) => {
-                min >= other_min && max <= other_max && step <= other_step
+            (Some((min, max, max_step)), Some((other_min, other_max, other_max_step))) => {
+                min >= other_min && max <= other_max && max_step <= other_max_step
             }
             // These kinds have no limits of their own.
             (None, _) | (_, None) => true,

@@ -243,7 +243,8 @@ impl TargetFacts<'_> {
         too_many: Option<(usize, usize)>,
     ) -> Verdict {
         let Self { genesis, target, state, blockers, now, .. } = *self;
-        let refuse_until = |limit, why: &str, until: Option<UnixMillis>| {
+        // Refuses only if the limit has an end that still lies ahead.
+        let refuse_if_before = |limit, why: &str, until: Option<UnixMillis>| {
             if until.is_some_and(|until| now < until) {
                 return Err(ProposalRefusal::new(limit, why).until(until));
             }
@@ -262,12 +263,12 @@ impl TargetFacts<'_> {
                 "something outside quorate keeps undoing the target's plans; see `quorate resume`",
             );
         }
-        refuse_until(
+        refuse_if_before(
             "backoff",
             "the target's last plans were not applied, so it is in backoff",
             blockers.backoff_until,
         )?;
-        refuse_until(
+        refuse_if_before(
             "budget",
             "the target has used up its `plans_per_hour`",
             state.hourly_limit_end(target.plans_per_hour, genesis.rules),
@@ -277,7 +278,7 @@ impl TargetFacts<'_> {
         let manual_cooldown_end = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
         let last_plan_at = state.recent_plans.iter().map(|plan| plan.at).max();
         let cooldown = state.cooldown_with_jitter(target.cooldown, genesis.parameters.window, &target.id);
-        refuse_until(
+        refuse_if_before(
             "cooldown",
             "the target is in cooldown",
             last_plan_at.map(|at| at.plus(cooldown)).max(manual_cooldown_end),

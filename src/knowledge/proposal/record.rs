@@ -155,13 +155,17 @@ impl Proposal {
 
     /// Returns how many more approvals are needed, and the owner whose approval is still required.
     pub(crate) fn shortfall<'a>(&self, approvers: impl Iterator<Item = &'a Party>) -> (u32, Option<&str>) {
-        let mut missing_owner = self.required_owner.as_ref();
         // The required owner has taken part if the author or any approver acts for it.
-        missing_owner.take_if(|owner| self.author.owner.as_ref() == Some(owner));
+        let mut missing_owner = self.required_owner.as_ref();
+        if self.author.owner.as_ref() == missing_owner {
+            missing_owner = None;
+        }
         let mut approving_keys = BTreeSet::new();
         let mut other_owners = BTreeSet::new();
         for Party { owner, keyid, .. } in approvers.filter(|party| party.keyid != self.author.keyid) {
-            missing_owner.take_if(|missing| owner.as_ref() == Some(missing));
+            if owner.as_ref() == missing_owner {
+                missing_owner = None;
+            }
             approving_keys.insert(keyid);
             if *owner != self.author.owner {
                 other_owners.insert(owner);

@@ -100,8 +100,9 @@ impl DatabaseAddress {
         let mut options: PgConnectOptions =
             format!("{address}?{}", for_sqlx.join("&")).parse().map_err(ConnectError::Url)?;
         let mut server_name = options.get_host().to_owned();
-        // With `hostaddr`, the host only names the server's certificate. The options have no getter for that
-        // address, so it replaces their host, to which TLS connections go.
+        // With `hostaddr`, libpq connects to that address, and uses the host only to check the server's
+        // certificate. sqlx's options do not expose that address, so store it as their host, to which TLS
+        // connections go.
         let host_address = parameters.get("hostaddr").cloned().or_else(|| variable("PGHOSTADDR"));
         if let Some(host_address) = host_address.filter(|text| !text.is_empty()) {
             options = options.host(&host_address);
@@ -241,9 +242,9 @@ fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<S
 fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, value) in parameters {
-        let holds_anyway =
+        let matches_actual_behaviour =
             OTHER_PARAMETERS.iter().any(|(other, values)| other == name && values.contains(&value.as_str()));
-        if SUPPORTED_PARAMETERS.contains(&name.as_str()) || holds_anyway {
+        if SUPPORTED_PARAMETERS.contains(&name.as_str()) || matches_actual_behaviour {
             continue;
         }
         warnings.push(match name.as_str() {

@@ -60,8 +60,8 @@ impl AppliedHeight {
 pub(crate) async fn read_applied_height(
     connection: &mut PgConnection,
 ) -> Result<AppliedHeight, StoreReadError> {
-    // Earlier releases do not maintain `signed_height`, so it counts only if it was written at the current
-    // height.
+    // Earlier releases advance `height` without updating `signed_height`. So it counts only if it was written
+    // at the current height (`signed_height_at`), and is otherwise zero.
     let applied = sqlx::query!(
         r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view,
                   CASE signed_height_at WHEN height THEN signed_height END AS signed_height

@@ -110,11 +110,13 @@ impl StoreWriter {
             .map_err(StatementError::error_mapper_for_table("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
 
+        // Skip the blocks that are already stored, and check that the others continue the stored log.
         let mut new_blocks = Vec::with_capacity(blocks.len());
         for block in blocks {
             if is_next_block(&mut transaction, &newest, &block.header).await? {
                 let BlockHeader { height, digest, .. } = block.header;
-                // The next epoch's first block has that epoch's genesis block as its parent, not this block.
+                // `newest.digest` is the parent that the next block must name. After an epoch's last block,
+                // that is the next epoch's genesis block.
                 newest.digest = match self.begins {
                     Some((epoch_start, genesis_digest)) if epoch_start == height => genesis_digest,
                     Some(_) | None => digest,
@@ -237,7 +239,9 @@ async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock])
     Ok(())
 }
 
-/// Stores every change in the block, and returns the agreed time after the last one.
+/// Stores every change in the block, and returns the agreed time after the last one. `agreed_time` is that
+/// from before the block, and `window` is the length of a window. `may_pack` allows large windows to be
+/// stored as arrays.
 async fn insert_changes(
     connection: &mut PgConnection,
     block: &AppliedBlock,

@@ -284,8 +284,8 @@ async fn with_timeout<T>(
 /// Rejects a connection pooler in transaction mode. The writer lock belongs to one backend process, so with
 /// such a pooler it would be lost or never released.
 ///
-/// Such a pooler is detected because it assigns this connection's backend to a second connection while this
-/// one is idle.
+/// To detect such a pooler, open a second connection while this one is idle. The pooler either hands this
+/// connection's backend to the second, or gives this one another backend afterwards.
 async fn refuse_transaction_pooler(
     connection: &mut PgConnection,
     address: &DatabaseAddress,
@@ -355,7 +355,8 @@ pub enum ExpectedContents {
 }
 
 /// Rejects a database that was emptied or is being restored. `pg_restore` adds primary keys last, so a
-/// missing key indicates a restore in progress.
+/// missing key indicates a restore in progress. A database without tables passes only if `expected` allows a
+/// new one.
 async fn check_tables_complete(
     connection: &mut PgConnection,
     expected: ExpectedContents,

@@ -51,7 +51,7 @@ pub(crate) async fn insert_bundle(
 }
 
 /// Stores a head that this replica derived from the log. If the head's certificate was stored first, the
-/// existing row must have the same digest.
+/// existing row must have the same digest. Otherwise this replica has diverged from its peers.
 pub(crate) async fn insert_head(
     connection: &mut PgConnection,
     position: ChangePosition,

@@ -120,7 +120,8 @@ async fn insert_reasons(
     Ok(())
 }
 
-/// Ends the current thresholds that differ from these, and adds the missing ones.
+/// Makes these the policies' current thresholds from `since` on. Unchanged rows stay, so that they keep their
+/// start.
 async fn replace_thresholds(
     connection: &mut PgConnection,
     since: UnixMillis,
@@ -128,6 +129,7 @@ async fn replace_thresholds(
 ) -> Result<(), StatementError> {
     let mut rows = Vec::new();
     for (policy, position) in thresholds.iter().zip(0_u32..) {
+        // These are the values at which the policy's symptom starts and ends, not times.
         let (starts_at, ends_at) =
             policy.bounds.map(|(starts, ends)| (starts.to_f64(), ends.to_f64())).unzip();
         rows.push(json!({
@@ -141,6 +143,8 @@ async fn replace_thresholds(
         }));
     }
     let rows = serde_json::Value::Array(rows).to_string();
+
+    // End the current rows that have changed, or whose policy is gone.
     sqlx::query!(
         "UPDATE policy_thresholds SET until = greatest(since, from_unix_ms($1)) WHERE until IS NULL AND policy = ANY (ARRAY(
              SELECT policy FROM (
@@ -154,6 +158,8 @@ async fn replace_thresholds(
     .execute(&mut *connection)
     .await
     .map_err(StatementError::error_mapper_for_table("policy_thresholds"))?;
+
+    // Add a row for each policy that now has no current one.
     sqlx::query!(
         "INSERT INTO policy_thresholds
          SELECT policy, from_unix_ms($1), NULL, position, target, indicator, condition, starts_at, ends_at

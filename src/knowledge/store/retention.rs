@@ -94,9 +94,11 @@ impl StoreWriter {
         {
             keep_from = keep_from.max(day.plus(DAY));
             let dropped = self.drop_partitions_before(keep_from).await?.dropped;
+            // The database may still be over its budget, so ask for another sweep.
             swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
 
+        // Delete the rows of other tables that are older than the remaining windows.
         let oldest_day_ends = keep_from.plus(DAY);
         let log_rows = with_apply_timeout(self.remove_old_rows(oldest_day_ends)).await?;
         let remove_history = history::remove_expired(&mut self.connection, oldest_day_ends, ROWS_PER_SWEEP);
@@ -125,6 +127,8 @@ impl StoreWriter {
         now: UnixMillis,
     ) -> Result<Option<UnixMillis>, StatementError> {
         let Some(threshold_bytes) = self.budget.eviction_threshold_bytes() else { return Ok(None) };
+        // `bytes` is the size of all tables. `day` is the oldest date in the name of a daily partition, in
+        // days since 1970.
         let usage = sqlx::query!(
             r#"SELECT sum(pg_total_relation_size(oid))::bigint AS "bytes!",
                       to_date(min(substring(relname::text, $1::text)), 'YYYYMMDD') - date '1970-01-01' AS day
@@ -159,7 +163,10 @@ impl StoreWriter {
     }
 
     /// Deletes heads that are older than `oldest`, and the oldest heads beyond the size limit for heads.
+    /// Returns their number, which is at most `HEADS_PER_SWEEP`.
     async fn remove_heads(&mut self, oldest: UnixMillis) -> Result<u64, StatementError> {
+        // The inner query adds up the sizes from the newest head backwards, and finds the time at which they
+        // exceed the limit. The later of that time and `oldest` is the cutoff.
         let removed = sqlx::query!(
             "DELETE FROM heads WHERE (shard, epoch, number) IN (
                  SELECT shard, epoch, number FROM heads

@@ -127,7 +127,7 @@ impl TlsSettings {
     }
 }
 
-/// Reads a file. As in sqlx, a setting may also be the text itself.
+/// Returns the PEM text that a TLS `setting` names. As in sqlx, `file` is either a path or the text itself.
 fn read_pem(setting: &'static str, file: &str) -> Result<String, TlsSettingsError> {
     if file.trim_start().starts_with(PEM_START) {
         return Ok(file.to_owned());

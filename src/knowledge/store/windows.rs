@@ -46,7 +46,8 @@ pub(crate) async fn insert_window(
         .await
         .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
 
-    // A replica that may have missed only certain sources is a full reporter, and those sources are listed.
+    // A partial reporter may have missed samples of any source. A replica that may have missed only certain
+    // sources is a full reporter, and those sources are listed.
     let mut reporters = Vec::new();
     let mut partial_reporters = Vec::new();
     let mut missed_sources: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -106,9 +107,9 @@ async fn insert_readings(
     readings: &[IndicatorReading],
 ) -> Result<(), ApplyError> {
     let mut rows = ReadingColumns::default();
-    for (reading, policy) in readings.iter().zip(0..) {
+    for (reading, position) in readings.iter().zip(0..) {
         let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::from_reading(reading);
-        rows.policy.push(policy);
+        rows.policy.push(position);
         rows.kind.push(kind.to_owned());
         rows.value.push(value);
         rows.since_ms.push(since_ms);

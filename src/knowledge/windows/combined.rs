@@ -53,10 +53,11 @@ pub(crate) struct Continuity {
     pub(crate) has_cut_off_sender: bool,
 }
 
-/// Converts a series summary into the form that rules 4 use. A summary of the earlier form counts as one
-/// sender's export in this window. Returns `None` for an entry that only marks series as not yet exported or
-/// as incomplete.
+/// Converts a series summary into the form that rules 4 use, in which all senders of a series are combined. A
+/// summary of the earlier form counts as one sender's export in this window. Returns `None` for an entry that
+/// only marks series as not yet exported or as incomplete.
 pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSeries>> {
+    // With one export, the window's increase is also the newest one, and no rate is known (`unpaced`).
     let growth = |increase, values| {
         CombinedValue::Growth(Box::new(CombinedGrowth {
             increases: vec![(IncreaseAge::from_windows(0), increase)],
@@ -128,8 +129,8 @@ pub(super) fn read(
     let is_exact = is_complete && series.len() == count_with_unreachable;
     let mut increases = BTreeMap::new();
 
-    // For a window's own increases, only the freshest series count, and unreachable ones, which widen the
-    // range.
+    // For a window's own increases, only the freshest series count, because the others' increases belong to
+    // earlier windows. Unreachable series stay, because they may have risen unseen, and so widen the range.
     if statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow {
         series.retain(|series| {
             Some(series.freshness) == best_freshness || series.freshness <= Freshness::Unreachable
@@ -291,27 +292,29 @@ fn combine_pooled(statistic: Statistic, query: Query, series: &[&CombinedSeries]
     let certain = series.iter().copied().filter(is_certain);
     let overdue = series.iter().copied().filter(|series| !is_certain(series));
 
-    // The mean or quantile of a union lies between those of its parts.
+    // The mean or quantile of a union lies between those of its parts. So `hull`, the smallest range that
+    // covers two others, gives a first range.
     let overdue_values = overdue.clone().filter_map(|series| series_value(series, statistic, query));
     let doubtful_count = 0;
     let of_certain = pool(statistic, certain.clone(), doubtful_count);
-    let widest = of_certain.into_iter().chain(overdue_values).reduce(hull)?;
+    let range_of_parts = of_certain.into_iter().chain(overdue_values).reduce(hull)?;
 
-    // However extreme the overdue values are, a few of them cannot move a quantile far.
+    // However extreme the overdue values are, a few of them cannot move a quantile far. So their number gives
+    // a second range.
     let overdue_count = overdue
         .filter_map(|series| growth_of(series)?.values.as_ref())
         .map(|values| values.count.saturating_add(values.doubtful_count))
         .fold(0, u64::saturating_add);
-    let limit = if statistic != Statistic::Mean && overdue_count > 0 {
-        pool(statistic, certain, overdue_count).unwrap_or(widest)
+    let range_by_count = if statistic != Statistic::Mean && overdue_count > 0 {
+        pool(statistic, certain, overdue_count).unwrap_or(range_of_parts)
     } else {
-        widest
+        range_of_parts
     };
 
     // The result lies in both ranges, so intersect them.
-    let low = widest.low.max(limit.low);
-    let high = widest.high.min(limit.high).max(low);
-    Some(Interval { low, median: widest.median.clamp(low, high), high })
+    let low = range_of_parts.low.max(range_by_count.low);
+    let high = range_of_parts.high.min(range_by_count.high).max(low);
+    Some(Interval { low, median: range_of_parts.median.clamp(low, high), high })
 }
 
 /// Returns the part of a sum that may be counted twice, under both the old and the new name of a series
@@ -373,9 +376,9 @@ fn has_statistic(series: &CombinedSeries, statistic: Statistic) -> bool {
 /// Returns a statistic of one series, or `None` if the series has no such statistic. The range is widened by
 /// the series' doubt: what it has from senders that may have ended.
 pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query: Query) -> Option<Interval> {
-    let widen = |value, level| {
+    let widen = |single_value, level| {
         let samples = 1;
-        with_doubt(value, level, samples)
+        with_doubt(single_value, level, samples)
     };
     match (&series.value, statistic) {
         // A gauge's minimum and maximum widen to the last values of senders that may have ended.
@@ -475,8 +478,9 @@ fn pool<'a>(
     }
 }
 
-/// Returns the mean of the values of all these gauges, up-down counters and histograms, widened for `doubtful`
-/// further values.
+/// Returns the mean of the values of all these gauges, up-down counters and histograms, widened for
+/// `doubtful` further values. A value is doubtful if its sender may have ended, so the range covers the mean
+/// both with and without it.
 fn pool_mean<'a>(series: impl Iterator<Item = &'a CombinedSeries>, mut doubtful: u64) -> Option<Interval> {
     let mut sum = ZERO;
     let mut count = 0_u64;
@@ -508,7 +512,9 @@ fn pool_mean<'a>(series: impl Iterator<Item = &'a CombinedSeries>, mut doubtful:
     Some(hull(mean, Interval::point(with_overdue)))
 }
 
-/// Returns a quantile of the values of all these histograms, widened for `doubtful` further values.
+/// Returns a quantile of the values of all these histograms, widened for `doubtful` further values. A value
+/// is doubtful if its sender may have ended, so the range covers the quantile both with and without it.
+/// `thousandths` selects the quantile: 990 is p99.
 fn pool_quantile<'a>(
     thousandths: u64,
     series: impl Iterator<Item = &'a CombinedSeries>,
@@ -516,7 +522,8 @@ fn pool_quantile<'a>(
 ) -> Option<Interval> {
     let mut count = 0_u64;
     let mut buckets = Buckets::default();
-    // The highest quantile among the doubtful values. It is unknown (`None`) for those of the caller.
+    // An upper bound on the quantile of the doubtful values, or `None` if there is none. Histograms provide
+    // one for their own, but the caller passes only a number of values.
     let mut doubtful_high = (doubtful == 0).then_some(Quantity::ZERO);
     for values in series.filter_map(histogram_values) {
         count = count.saturating_add(values.count);

@@ -150,7 +150,8 @@ pub struct CountedReports<'a> {
 }
 
 impl<'a> CountedReports<'a> {
-    /// Indexes the counted reports. `distinct` has one entry for each group of identical reports.
+    /// Indexes the reports that count for a window. `distinct` has one entry for each group of identical
+    /// reports, and `named` holds the sources that the configuration names.
     #[must_use]
     pub fn new(
         rules: Rules,
@@ -457,16 +458,18 @@ impl<'a> CountedReports<'a> {
             Ordering::Less => {}
         }
 
-        // The median is taken after trimming f values from each end, which must leave at least one.
+        // Up to f values may be wrong, so the median is taken after trimming f from each end. At least one
+        // must remain, which needs 2f + 1 values (`honest_majority_size`).
         if values.len() < self.size.honest_majority_size() {
             return MergeOutcome::Unknown; // MERGE-4
         }
         let median_index = faults + (values.len() - self.size.honest_majority_size()) / 2; // MERGE-5
 
-        // MERGE-6: each missing report uses up one tolerated fault, so the range trims fewer values.
+        // MERGE-6: at most f reports are wrong or missing. So each missing one leaves one fewer that may be
+        // wrong, and the range trims fewer values.
         let missing = self.size.replicas().saturating_sub(counted);
-        let trimmed = faults.saturating_sub(missing);
-        let highest = values.len() - 1 - trimmed;
+        let trimmed_per_end = faults.saturating_sub(missing);
+        let highest_index = values.len() - 1 - trimmed_per_end;
 
         // The lower ends, the medians and the upper ends are each ranked separately.
         let mut nth = |index: usize, end: fn(&Interval) -> Quantity| {
@@ -474,9 +477,9 @@ impl<'a> CountedReports<'a> {
             end(&values[index])
         };
         MergeOutcome::Value(Interval {
-            low: nth(trimmed, |value| value.low),
+            low: nth(trimmed_per_end, |value| value.low),
             median: nth(median_index, |value| value.median),
-            high: nth(highest, |value| value.high),
+            high: nth(highest_index, |value| value.high),
         })
     }
 }

@@ -57,6 +57,7 @@ impl<'a> AwaitedSeries<'a> {
                 unseen.entry(key.name.as_str()).or_default().insert(&key.source);
             }
         }
+        // The lookups of listed series serve as sets, so their values are `()`.
         let index_single_series = |list: &'a IncompleteSeries| {
             let single_series = list.series.iter().filter(|key| !is_overflow(key));
             (list, SeriesLookup::new(rules, single_series.map(|key| (key, &()))))

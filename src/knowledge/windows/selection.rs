@@ -91,10 +91,9 @@ impl SeriesSelection {
     pub fn new<'a>(selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
         let mut term_counts: BTreeMap<u64, usize> = BTreeMap::new();
-        selectors
-            .iter()
-            .flat_map(selector_index_terms)
-            .for_each(|term| *term_counts.entry(term).or_default() += 1);
+        for term in selectors.iter().flat_map(selector_index_terms) {
+            *term_counts.entry(term).or_default() += 1;
+        }
         // Index each selector under its rarest term, so that a lookup finds few candidates. A term is the
         // hash of a metric's name, alone or with a source or one attribute.
         let rarest = selectors.iter().enumerate().filter_map(|(position, selector)| {
@@ -258,7 +257,8 @@ fn hash_index_terms<'a>(
     attributes: impl Iterator<Item = (&'a String, &'a AttributeValue)>,
 ) -> impl Iterator<Item = u64> {
     let metric = hash(metric);
-    // Values are hashed by their text form (MERGE-10).
+    // Values are hashed by their text form, because the selector value `"1"` may match the integer 1
+    // (MERGE-10).
     let attributes = attributes.map(move |(name, value)| match value {
         AttributeValue::Text(text) | AttributeValue::Other(text) => hash((metric, name, text)),
         AttributeValue::Bool(_) | AttributeValue::Integer(_) => hash((metric, name, value.to_string())),

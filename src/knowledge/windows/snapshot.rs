@@ -245,6 +245,7 @@ impl BorshSerialize for Snapshot<'_> {
         let Self { cluster, epoch, cycle, now, window, finality, reporters, readings, .. } = self;
         (cluster, epoch, cycle, now, window, finality, reporters, readings).serialize(writer)?;
         (&self.targets, &self.stopped, &self.awaiting, self.genesis).serialize(writer)?;
+        // Each part is written only under the rules that have it, so that earlier rules keep their digests.
         if self.genesis.rules.observes_targets() {
             self.restraints.serialize(writer)?;
         }

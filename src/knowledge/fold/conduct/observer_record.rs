@@ -140,12 +140,14 @@ impl ObserverRecord {
     }
 }
 
-/// Discards the recent vote and proposal counts about any two replicas that receive no messages from each
-/// other, so that a network fault is not treated as misbehaviour (COND-P6).
+/// Discards every observer's recent vote and proposal counts about any two replicas that receive no messages
+/// from each other (COND-P6). Each of the two must fetch the other's blocks, and that delay is not
+/// misbehaviour.
 pub(super) fn exempt_broken_links(observer_records: &mut [ObserverRecord], size: CommitteeSize) {
     use ConductCounter::{
         ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,
     };
+    // With the whole mask set, neither of the observer's last two statements counted a message from the peer.
     let receives_nothing_from = |observer: ReplicaIndex, peer| {
         let observer_record = &observer_records[observer.as_usize()];
         observer_record.has_recent_statement()

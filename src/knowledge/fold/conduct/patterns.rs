@@ -54,9 +54,11 @@ enum IncidentCount {
 
 impl IncidentCount {
     /// Returns the incidents as a percentage of the opportunities for them, or `None` if they are below the
-    /// thresholds that `sensitivity` selects (COND-P1). The thresholds are halved if `is_active` is set, which
-    /// means that this misbehaviour is already being reported.
-    fn percent_if_significant(self, sensitivity: Sensitivity, is_active: bool) -> Option<u8> {
+    /// thresholds that `sensitivity` selects (COND-P1). The thresholds are halved for a misbehaviour that
+    /// `is_already_reported`, so that it does not flap.
+    fn percent_if_significant(self, sensitivity: Sensitivity, is_already_reported: bool) -> Option<u8> {
+        // The minimum is 3, 2 or 1.5 incidents. Counts are in fixed point, because they decay with each
+        // window.
         let (min_incidents, min_percent) = match sensitivity {
             Sensitivity::Low => (3 * INCIDENT_FIXED_POINT_SCALE, 75),
             Sensitivity::Normal => (2 * INCIDENT_FIXED_POINT_SCALE, 50),
@@ -70,7 +72,7 @@ impl IncidentCount {
         // The lower bounds keep the result within 100% and avoid a division by zero.
         let total = opportunities.max(incidents).max(1);
         let percent = u8::try_from((u128::from(incidents) * 100).div_ceil(u128::from(total))).ok()?;
-        let is_significant = if is_active {
+        let is_significant = if is_already_reported {
             incidents >= min_incidents / 2 && percent >= min_percent / 2
         } else {
             incidents >= min_incidents && percent >= min_percent
@@ -103,19 +105,20 @@ impl<'a> RecentObservers<'a> {
     }
 
     /// Returns, for each kind of misbehaviour, the observers that accuse `replica` of it, each with the
-    /// percentage of opportunities in which it saw an incident. `before` holds the kinds that were reported
-    /// in the previous evaluation, for which lower thresholds apply.
+    /// percentage of opportunities in which it saw an incident. Lower thresholds apply to
+    /// `previous_patterns`, the kinds that the previous evaluation reported.
     fn collect_accusations(
         &self,
         replica: ReplicaIndex,
-        before: &MisbehaviourPatterns,
+        previous_patterns: &MisbehaviourPatterns,
     ) -> BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> {
         const TOTAL_SILENCE_PERCENT: u8 = 100;
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
         let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
 
-        // COND-P3: the silence is selective if an honest replica still receives messages. If this replica is
-        // faulty, any f other receivers include an honest one.
+        // COND-P3: decide what it means if an observer receives nothing from the replica. If an honest peer
+        // still does, the replica is selective, and otherwise it is down. Were it faulty, any f other
+        // receivers would include an honest one.
         let silence_pattern = if receivers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {
@@ -127,8 +130,9 @@ impl<'a> RecentObservers<'a> {
                 accusations.entry(silence_pattern).or_default().push((TOTAL_SILENCE_PERCENT, *observer));
             }
             for (pattern, incidents) in observed_incidents(record, replica, *median_messages) {
-                let is_active = before.contains_key(&pattern);
-                let percent = incidents.percent_if_significant(self.settings.sensitivity, is_active);
+                let is_already_reported = previous_patterns.contains_key(&pattern);
+                let percent =
+                    incidents.percent_if_significant(self.settings.sensitivity, is_already_reported);
                 accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
@@ -136,19 +140,19 @@ impl<'a> RecentObservers<'a> {
     }
 
     /// Returns the kinds of repeated misbehaviour that a replica currently shows. `logged` counts the
-    /// incidents that the log shows, and `before` holds the patterns of the previous evaluation.
+    /// incidents that the log shows, and `previous_patterns` holds the patterns of the previous evaluation.
     pub(super) fn detect_misbehaviour(
         &self,
         replica: ReplicaIndex,
         logged: &LoggedIncidents,
-        before: &MisbehaviourPatterns,
+        previous_patterns: &MisbehaviourPatterns,
         now: UnixMillis,
     ) -> MisbehaviourPatterns {
         let needed = self.settings.required_observers(self.size);
         let sensitivity = self.settings.sensitivity;
-        let accusations = self.collect_accusations(replica, before);
+        let accusations = self.collect_accusations(replica, previous_patterns);
         let build_pattern = |pattern, percent, witnesses| {
-            let since_ms = before.get(&pattern).map_or(now, |active| active.since_ms);
+            let since_ms = previous_patterns.get(&pattern).map_or(now, |active| active.since_ms);
             ActivePattern { pattern, since_ms, witnesses, percent }
         };
         let mut found = MisbehaviourPatterns::new();
@@ -162,7 +166,7 @@ impl<'a> RecentObservers<'a> {
         // COND-P4: the log shows these patterns, so they need no observers.
         for (pattern, incidents) in logged_incidents(logged) {
             if let Some(percent) =
-                incidents.percent_if_significant(sensitivity, before.contains_key(&pattern))
+                incidents.percent_if_significant(sensitivity, previous_patterns.contains_key(&pattern))
             {
                 found.insert(pattern, build_pattern(pattern, percent, BTreeSet::new()));
             }

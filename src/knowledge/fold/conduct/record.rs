@@ -250,7 +250,8 @@ impl ReplicaRecord {
             self.lost_to_patterns =
                 self.lost_to_patterns.saturating_add(STANDING_SCALE).min(MAX_PATTERN_COST);
         } else if has_voted {
-            // Both losses decay exponentially, by the window's fraction of the time constant.
+            // Both losses decay exponentially, by the window's fraction of the time constant. Rounding up
+            // lets them reach zero.
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
                 let recovered = (u128::from(*lost) * u128::from(window.as_millis()))
                     .div_ceil(STANDING_RECOVERY_TIME_CONSTANT_MS);
@@ -333,7 +334,7 @@ impl ReplicaRecord {
         self.quarantines = 0;
         self.offence_left = Millis::ZERO;
         self.proofs.clear();
-        // `lifted` is the number of oldest offences that no longer count.
+        // `lifted` is the number of oldest offences that no longer count, which is now all of them.
         self.lifted = u32::try_from(self.offences.len()).unwrap_or(u32::MAX);
         ended
     }

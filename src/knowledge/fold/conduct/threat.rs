@@ -1,7 +1,7 @@
 //! Applies hysteresis to the cluster-wide threat level so that it does not flap (rule COND-T2).
 //!
-//! The caller computes the *danger*, which is the level that a single evaluation indicates. Invariant: the
-//! threat level is always one that the danger has reached.
+//! The caller computes the level that each single evaluation indicates. Invariant: the threat level is always
+//! one that the indicated level has reached.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -36,11 +36,11 @@ impl ThreatLevelTracker {
     /// threat level changes as a result.
     pub(super) fn update(
         &mut self,
-        danger: ThreatLevel,
+        indicated: ThreatLevel,
         now: UnixMillis,
         reasons: Vec<String>,
     ) -> Option<ConductFact> {
-        self.indicated_levels.push(danger);
+        self.indicated_levels.push(indicated);
         let surplus = self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL);
         self.indicated_levels.drain(..surplus);
 
@@ -58,20 +58,20 @@ impl ThreatLevelTracker {
         Some(self.record_level_change(ThreatChange { at_ms: now, level, reasons, switch: None }))
     }
 
-    /// Raises the cluster-wide threat level to `danger` immediately after a proven offence, if `danger` is
+    /// Raises the cluster-wide threat level to `indicated` immediately after a proven offence, if that is
     /// higher than the current level.
     pub(super) fn raise_immediately(
         &mut self,
-        danger: ThreatLevel,
+        indicated: ThreatLevel,
         now: UnixMillis,
         reasons: Vec<String>,
     ) -> Option<ConductFact> {
-        if danger <= self.level() {
+        if indicated <= self.level() {
             return None;
         }
         // The evaluations from before the offence must not lower the level again.
         self.indicated_levels.clear();
-        Some(self.record_level_change(ThreatChange { at_ms: now, level: danger, reasons, switch: None }))
+        Some(self.record_level_change(ThreatChange { at_ms: now, level: indicated, reasons, switch: None }))
     }
 
     /// Records in the threat history that a pre-signed root has ended the epoch to switch the consensus

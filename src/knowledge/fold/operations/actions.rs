@@ -24,8 +24,9 @@ use crate::{
 use quorate_types::{CycleNumber, UnixMillis};
 
 impl OperatorState {
-    /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18). For a vote or a
-    /// request about a proposal, it only passes on `callers_result`.
+    /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18). A vote on
+    /// conduct or a request about a proposal depends on other state, so the caller has decided it, and this
+    /// only passes on `callers_result`. `has_plan` returns whether the target at an index has a logged plan.
     pub(super) fn apply_action(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -126,8 +127,9 @@ impl OperatorState {
             until: request.request().expires_at,
         };
         let signer = request.operator().key.id();
-        let requests = self.policies.record_signature(signer, signature, &wanted, parties, now);
-        let adopted = requests.map(|requests| (wanted, requests));
+        // This is `None` until enough owners have signed the same change.
+        let signing_requests = self.policies.record_signature(signer, signature, &wanted, parties, now);
+        let adopted = signing_requests.map(|requests| (wanted, requests));
         Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
     }
 
@@ -152,7 +154,7 @@ impl OperatorState {
                 add_stop(controls);
             }
         }
-        // FOLD-M8: a stop of all targets also applies to the members and rows that are added later.
+        // FOLD-M8: a stop of all targets also applies to the members that the present patterns gain later.
         let stops_all = matches!(targets, TargetSelection::All(_));
         if stops_all {
             for pattern in parties.genesis.patterns() {

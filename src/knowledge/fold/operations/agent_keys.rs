@@ -39,8 +39,8 @@ impl OperatorState {
         if let OperatorAction::UnbindAgent { target, keyid } = action {
             let (home, controls) = find(target)?;
             controls.check_can_unbind_key(*keyid)?;
-            let bind = None;
-            return Ok(vec![(home, controls.with_agent_key_change(bind, Some(*keyid))?)]);
+            let key_to_bind = None;
+            return Ok(vec![(home, controls.with_agent_key_change(key_to_bind, Some(*keyid))?)]);
         }
         let OperatorAction::ChangeAgents { targets, bind, unbind } = action else { return Ok(Vec::new()) };
         let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
@@ -62,7 +62,9 @@ impl OperatorState {
         }
     }
 
-    /// Returns the target or pattern that has this name in a request, if the operator acts for its owner.
+    /// Returns the target or pattern that a request names as `id`, and the controls that hold its agent keys.
+    /// Fails unless the operator acts for its owner, and for a pattern's member, which has no keys of its
+    /// own.
     fn find_key_home<'a>(
         &self,
         id: &TargetId,
@@ -92,7 +94,8 @@ impl OperatorState {
     }
 }
 
-/// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
+/// Parses an agent key, and checks that it does not belong to a proposer, replica, operator or owner
+/// (FOLD-O10). `ed25519` holds the 32 bytes of the public key, not a hash.
 fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
     let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
     let is_proposer = parties.genesis.governance.proposer_by_key(key.id()).is_some();

@@ -35,8 +35,9 @@ impl OperatorState {
         listed.filter_map(|(index, _)| self.target(index)).chain(self.patterns.values())
     }
 
-    /// Adds the keys of new patterns, and drops those of removed ones. A new pattern gets the stops of the present
-    /// and removed patterns from which it takes over names, and the stops of all targets.
+    /// Updates the patterns' controls after a change of the configuration. A new pattern starts with its
+    /// initial agent key, and inherits two kinds of stop: those of overlapping patterns, present or removed,
+    /// and the stops of all targets. A removed pattern loses its keys.
     pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis, operators: &Operators) {
         let mut previous = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
         let is_new = |pattern: &&Pattern| !previous.contains_key(pattern.name());
@@ -158,7 +159,7 @@ impl OperatorState {
     }
 
     /// Refuses a new target or pattern whose initial agent key an operator has unbound, unless that key is
-    /// still bound elsewhere (FOLD-M10).
+    /// still bound elsewhere (FOLD-M10). Otherwise an outdated policy file would bind a revoked key again.
     pub(super) fn check_new_keys(&self, current: &Genesis, wanted: &Genesis) -> Result<(), OperatorRefusal> {
         let unbound_from_present = self.controls_of_key_homes(current).flat_map(TargetControls::unbound_keys);
         let unbound: BTreeSet<KeyId> =

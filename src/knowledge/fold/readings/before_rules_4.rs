@@ -68,7 +68,8 @@ impl IndicatorHistory {
         } else {
             learned
         };
-        // A value is held for 1.5 intervals.
+        // A value is held for 1.5 export intervals, which tolerates a late sample, but never beyond
+        // `longest_hold`.
         if age.times(2) <= interval.times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
         } else {
@@ -103,20 +104,21 @@ impl IndicatorHistory {
         is_staggered: bool,
         parameters: &Parameters,
     ) -> Option<Millis> {
-        let distances = self.recent_sample_intervals(Some(window), parameters);
-        let is_usual = |distance: &Millis| *distance <= parameters.longest_hold;
-        let last_distance = distances.clone().last()?;
-        // FOLD-R3, FOLD-R4: the distance may hide a sample that was missed, or be an outage.
+        let gaps = self.recent_sample_intervals(Some(window), parameters);
+        let is_usual = |gap: &Millis| *gap <= parameters.longest_hold;
+        let last_gap = gaps.clone().last()?;
+        // FOLD-R3, FOLD-R4: a gap is no export interval if it may hide a missed sample, or is as long as an
+        // outage.
         let may_have_missed_sample = self.last_uncertain.is_some();
-        if may_have_missed_sample || !is_usual(&last_distance) {
+        if may_have_missed_sample || !is_usual(&last_gap) {
             return None;
         }
         if !is_staggered {
-            return Some(last_distance);
+            return Some(last_gap);
         }
-        // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
-        // round, although half of the distances are 10 s.
-        let longest = distances.max()?;
+        // Use the longest gap. Workers that export 10 s apart once a minute are silent for 50 s in every
+        // round, although half of the gaps are 10 s.
+        let longest = gaps.max()?;
         let has_full_history = self.values.len() == MAX_RECENT_VALUES;
         (has_full_history && is_usual(&longest)).then_some(longest)
     }
@@ -128,12 +130,8 @@ impl IndicatorHistory {
         next: Option<WindowIndex>,
         parameters: &Parameters,
     ) -> impl Iterator<Item = Millis> + Clone {
-        let closes = self
-            .values
-            .iter()
-            .map(|seen| seen.window)
-            .chain(next)
-            .map(|window| window.end_time(parameters.window));
-        closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
+        let windows = self.values.iter().map(|seen| seen.window).chain(next);
+        let ends = windows.map(|window| window.end_time(parameters.window));
+        ends.clone().skip(1).zip(ends).map(|(later, earlier)| later.since(earlier))
     }
 }

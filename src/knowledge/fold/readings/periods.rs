@@ -14,8 +14,9 @@ use quorate_documents::{
 };
 use quorate_types::Millis;
 
-/// Widens each increase that an expression compares with that of a slower counter, up to what it would be in the slower
-/// counter's interval (FOLD-R15).
+/// Makes the increases of two counters comparable if an expression compares them and one is exported much
+/// less often (FOLD-R15). An increase over 10 s says little about one over 60 s. So the faster counter's
+/// reading becomes a range, up to its value scaled to the slower counter's interval.
 pub(in crate::fold) fn align(
     genesis: &Genesis,
     histories: &[IndicatorHistory],
@@ -31,8 +32,8 @@ pub(in crate::fold) fn align(
         let counters = counters_with_known_interval(inputs, histories, genesis);
         for counter in &counters {
             let slower = counters.iter().filter(|other| {
-                other.period > overdue_after(counter.period)
-                    && compares(expression, [counter.input, other.input])
+                let is_much_slower = other.period > overdue_after(counter.period);
+                is_much_slower && compares(expression, [counter.input, other.input])
             });
             if let Some(longest) = slower.map(|other| other.period).max() {
                 widen_to_period(&mut readings[counter.index], counter.period, longest);
@@ -74,9 +75,11 @@ fn widen_to_period(reading: &mut IndicatorReading, period: Millis, longer_period
 }
 
 struct Counter {
-    /// The positions among the expression's inputs and among the window's readings.
+    /// The position among the expression's inputs.
     input: usize,
+    /// The position among the window's readings.
     index: usize,
+    /// The time that one increase covers: the export interval, and at least one window.
     period: Millis,
 }
 

@@ -64,7 +64,8 @@ pub(in crate::fold) struct ManualChange {
 }
 
 impl TargetRecord {
-    /// Returns the cluster's current view of the target.
+    /// Returns what the cluster currently believes about the target: its state, if an agent has reported one,
+    /// and what restricts its next plan.
     pub(in crate::fold) fn belief(&self) -> TargetView {
         let TargetTrackingState { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
         // A withdrawal is confirmed once an agent has seen that the plan was applied after all.
@@ -171,7 +172,8 @@ impl TargetRecord {
             // A plan that was not applied counts towards no limit.
             self.state.recent_plans.pop_if(|plan| !plan.applied);
             if was_agent_silent {
-                // The target itself is not failing.
+                // The backoff was due to an agent that did not answer. The agent is back, and the target
+                // itself is not failing.
                 self.tracking.clear_backoff();
             }
         }
@@ -227,7 +229,8 @@ impl TargetRecord {
     }
 
     /// Changes the recorded time of the newest plan to the time at which it was applied, if it was applied
-    /// more than two windows after it was logged (FOLD-S11).
+    /// more than two windows after it was logged (FOLD-S11). Cooldowns run from that time, and must not be
+    /// used up while the plan waits for its agent.
     fn update_late_plan_time(&mut self, when: ObservationTime, genesis: &Genesis) {
         let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref()) else {
             return;
@@ -413,15 +416,17 @@ impl TargetRecord {
         true
     }
 
-    /// Returns how long the newest plan may stay without a receipt. There is a limit only if the plan holds up
-    /// other targets, or if the agent cannot read this one. `is_limited` states whether another policy's
-    /// `changing_at_once` applies to the plan.
+    /// Returns how long the newest plan may stay without a receipt. There is a limit only if the plan holds
+    /// up other targets, or if the agent cannot read this one. `is_limited` states whether another policy's
+    /// `changing_at_once` applies to the plan. The limit is the plan's verification period, and at most four
+    /// times `stale_after`.
     fn receipt_timeout(&self, is_limited: bool, genesis: &Genesis) -> Option<Millis> {
         const ALL_TARGETS_PERMILLE: u32 = 1_000;
         let parameters = &genesis.parameters;
         let (verify_within, policy_permille) = self.newest_plan_limits(genesis)?;
         let changing_permille =
             policy_permille.unwrap_or(ALL_TARGETS_PERMILLE).min(parameters.changing_milli);
+        // If only a fraction of the targets may change at once, this plan uses up part of that limit.
         let holds_up_others = changing_permille < ALL_TARGETS_PERMILLE || is_limited;
         let needs_timeout = holds_up_others || self.tracking.unreadable_since.is_some();
         needs_timeout.then(|| verify_within.min(parameters.stale_after.times(4)))

@@ -57,6 +57,7 @@ impl TargetRecord {
             restraints: self.tracking.restraints,
             undone: self.tracking.undone,
             paused_by: self.provenance.as_ref().and_then(|provenance| provenance.paused_by.clone()),
+            // Whether a plan, rather than a person, may have paused the target.
             may_have_planned_pause: self.provenance.as_ref().is_some_and(|provenance| {
                 provenance.may_have_unreported_pause || !provenance.is_pause_by_person()
             }),
@@ -65,19 +66,21 @@ impl TargetRecord {
         }
     }
 
-    /// Gives a returning target the history that was kept for it. `is_policy` returns whether a policy still
-    /// acts on the target.
+    /// Gives a returning target the history that was kept for it. `acts_on_target` returns whether the policy
+    /// with a given name still does.
     pub(in crate::fold) fn restore_history(
         &mut self,
         history: RecentHistory,
         member: &Target,
-        is_policy: impl Fn(&str) -> bool,
+        acts_on_target: impl Fn(&str) -> bool,
     ) {
         self.state.recent_plans = history.plans;
-        self.state.records = history.records.into_iter().filter(|(policy, _)| is_policy(policy)).collect();
+        self.state.records =
+            history.records.into_iter().filter(|(policy, _)| acts_on_target(policy)).collect();
         self.tracking.restraints = history.restraints;
         self.tracking.undone = history.undone;
-        // No plan changes a retired pool, so any other size that it returns with is a manual change (PLAN-47).
+        // Expect the size that the pool had when it was retired. No plan changes a retired pool, so any other
+        // size that an agent then finds is a manual change (PLAN-47).
         if let (Some(slots), DesiredState::Slots { .. }) = (history.size, self.state.state) {
             self.state.state = DesiredState::Slots { slots };
             self.tracking.is_observed = true;

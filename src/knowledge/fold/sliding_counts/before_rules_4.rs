@@ -38,7 +38,9 @@ impl SlidingCounts {
 
         // Since rules 3, a sum with a gap still shows that there were at least this many events.
         let gives_lower_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
-        // A series had no events before its first sample, so the earlier windows do not count as a gap.
+        // `covered` is the start and end of the newest period without a missed window. For a lower bound it
+        // starts at zero, because a series had no events before its first sample. Otherwise `cover` starts it
+        // with this window.
         let new_count = SlidingCount {
             covered: (UnixMillis::ZERO, if gives_lower_bound { start } else { UnixMillis::ZERO }),
             ..SlidingCount::default()

@@ -231,7 +231,9 @@ impl ReplicatedState {
         };
         let manual_minimum = None;
         let bounds = self.genesis.size_bounds(&plan.target, now, manual_minimum);
-        to > from.max(bounds.max) || to < from.min(bounds.min)
+        let rises_above_max = to > from && to > bounds.max;
+        let falls_below_min = to < from && to < bounds.min;
+        rises_above_max || falls_below_min
     }
 
     /// Returns the sequence number of the plan that is or may be in force on the target at this index, and
@@ -488,9 +490,9 @@ impl ReplicatedState {
             self.targets.retry_withdrawn_rollback(index, &self.genesis);
         }
         let failed = self.targets.state(index)?.failed.as_ref();
-        let policy = None;
-        let rollback_obstacle =
-            failed.and_then(|failed| self.way_back_obstacle(index, policy, failed.made, failed.back));
+        let skip_policy_mode = None;
+        let rollback_obstacle = failed
+            .and_then(|failed| self.way_back_obstacle(index, skip_policy_mode, failed.made, failed.back));
         // FOLD-U2: a stop only delays a rollback. Any other obstacle cancels it.
         if rollback_obstacle.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
             self.targets.cancel_rollback(index);

@@ -92,7 +92,8 @@ impl ReplicatedState {
         self.targets.abandon_plan(index, self.agreed.now(), &self.genesis)
     }
 
-    /// Converts each target's stored mode, and records what is known about the origin of its state (FOLD-N11).
+    /// Upgrades the targets to rules 4, which derive a target's mode from its state instead of storing it
+    /// (FOLD-N11). They also need its provenance: who paused it, and which plans may be in force.
     pub(super) fn start_deriving_modes(&mut self) {
         for index in 0..self.genesis.targets.len() {
             self.targets.set_provenance(index, self.infer_provenance(index).unwrap_or_default());

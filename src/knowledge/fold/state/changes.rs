@@ -127,17 +127,21 @@ impl ReplicatedState {
         let old = std::mem::replace(&mut self.genesis, genesis);
         let (targets, with_new_limits) = self.change_targets(&old.targets);
         let returning_members = self.update_members(&old.targets);
+
+        // FOLD-F1: an indicator keeps its history while any policy reads it, even if its index changes.
         let old_histories: BTreeMap<_, IndicatorHistory> =
             history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
         let history_for = |key| old_histories.get(&key).cloned().unwrap_or_default();
-        // FOLD-F1: an indicator keeps its history while any policy reads it.
         self.histories = history_keys(&self.genesis).map(history_for).collect();
+
         let digests = (old.policies_digest(), self.genesis.policies_digest());
         let before = old.declared_policies();
         let after = self.genesis.declared_policies();
 
         // Unlike `before`, this has each template expanded into its instances.
         let old_instances = old.policies;
+
+        // Each part of the state keeps what belongs to an unchanged policy, and drops the rest.
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&old_instances, &self.genesis); // FOLD-F1
         self.streaks.change_policies(&old_instances, &self.genesis); // FOLD-R13

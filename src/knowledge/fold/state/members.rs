@@ -131,19 +131,19 @@ impl ReplicatedState {
     /// Returns the genesis without the `retiring` members, and with the `joining` members of each pattern
     /// whose batch fits. Records the batches that do not. Returns `None` if no valid genesis results.
     fn genesis_after_batch(&mut self, joining: &[Target], retiring: &[TargetId]) -> Option<Genesis> {
-        let mut staying = present_targets_by_id(&self.genesis);
+        let mut accepted = present_targets_by_id(&self.genesis);
         for id in retiring {
-            staying.remove(id);
+            accepted.remove(id);
         }
         let place_in_genesis = |targets| place_targets(&self.genesis, &self.genesis.targets, targets);
         let mut genesis = None;
         // A pattern whose new members do not fit must not keep out those of others.
         for members in joining.chunk_by(|one, other| one.pattern() == other.pattern()) {
-            let mut wanted = staying.clone();
+            let mut wanted = accepted.clone();
             wanted.extend(members.iter().map(|member| (member.id.clone(), member.clone())));
             match place_in_genesis(wanted.clone()) {
                 Ok(placed) => {
-                    staying = wanted;
+                    accepted = wanted;
                     genesis = Some(placed);
                 }
                 Err(why) => self.inventory.record_refused_batch(members, &why.to_string()),
@@ -151,7 +151,7 @@ impl ReplicatedState {
         }
 
         // If no member could join, apply the retirements alone.
-        genesis.or_else(|| place_in_genesis(staying).ok())
+        genesis.or_else(|| place_in_genesis(accepted).ok())
     }
 
     /// Returns the missing members whose retirement ends no stop, halt, hold or cooldown (FOLD-M5, FOLD-M7).
@@ -176,7 +176,8 @@ impl ReplicatedState {
             if is_in_halt || is_held() {
                 return false;
             }
-            // A retired member's stops and cooldowns are kept, and each kind takes one entry of its capacity.
+            // A retired member's stops and cooldowns are remembered in two bounded stores. If one that it
+            // needs is full, the member stays, so that retiring it lifts no restriction.
             let stops_to_keep =
                 usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
             let histories_to_keep =

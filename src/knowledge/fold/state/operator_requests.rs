@@ -27,7 +27,8 @@ impl ReplicatedState {
         let verified =
             VerifiedOperatorRequest::verify_with_proposers(rules, envelope, signers, cluster, epoch);
         let verified = verified.map_err(|error| OperatorRefusal::NotVerified(error.to_string()))?;
-        check_supported_by_rules(&verified, rules).map(|()| verified)
+        check_supported_by_rules(&verified, rules)?;
+        Ok(verified)
     }
 
     /// Checks a vote on conduct or a request about a proposal, which depend on more than [`OperatorState`].
@@ -108,6 +109,8 @@ impl ReplicatedState {
         // FOLD-H1, FOLD-O9: each affected shard gets a new head even if no mode has changed, so that the
         // request's result can name a head that reflects it.
         let shards: BTreeSet<usize> = target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
+        // The changes for the heads are collected apart, because they must follow the request, which needs
+        // their numbers.
         let mut heads = Vec::new();
         let head_numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
         changes.push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: head_numbers });

@@ -58,7 +58,9 @@ impl ReplicatedState {
         if !template.policy.has_pause_cap(self.genesis.rules) {
             return false;
         }
-        let quota = self.quotas_of(template).remove(&self.genesis.targets[index].pattern());
+        // Each pattern has a quota of its own.
+        let pattern = self.genesis.targets[index].pattern();
+        let quota = self.quotas_of(template).remove(&pattern);
         // Pausing a target that already counts towards the cap adds nothing.
         quota.is_some_and(|(_, quota)| quota.is_used_up()) && !self.holds_paused(policy, index)
     }
@@ -67,8 +69,9 @@ impl ReplicatedState {
     /// stands for the targets that belong to no pattern.
     fn quotas_of(&self, template: &Template) -> BTreeMap<Option<&str>, (&Target, PauseQuota)> {
         let mut groups = BTreeMap::new();
-        for (instance, index) in self.genesis.policies[template.places.clone()].iter().zip(&template.targets)
-        {
+        // A template has one instance for each of its targets, in the same order.
+        let instances = &self.genesis.policies[template.places.clone()];
+        for (instance, index) in instances.iter().zip(&template.targets) {
             let target = &self.genesis.targets[*index];
             let (_, quota) = groups.entry(target.pattern()).or_insert((target, PauseQuota::default()));
             quota.targets += 1;
@@ -105,16 +108,19 @@ impl ReplicatedState {
         }
         let templates = self.genesis.templates().iter();
         let capped = templates.filter(|template| template.policy.has_pause_cap(self.genesis.rules));
+        // Find each template's instance for this target. The instances are stored in the order of the
+        // template's targets.
         let instances = capped.filter_map(|template| {
             let position = template.targets.iter().position(|target| *target == index)?;
             self.genesis.policies.get(template.places.start + position)
         });
         let author = self.targets.provenance(index)?.paused_by.as_ref()?;
-        // `true` sorts last, so this picks a preferred instance if there is one, and otherwise the last.
-        instances.max_by_key(|instance| {
+        let is_preferred = |instance: &&Policy| {
             self.genesis.governance.asks_for_page(&instance.name) == author.pages
                 && instance.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
-        })
+        };
+        // `true` sorts last, so this picks a preferred instance if there is one, and otherwise the last.
+        instances.max_by_key(is_preferred)
     }
 
     /// Returns whether the newest plan is a pause by this template instance that seemed to fail, but that the

@@ -158,9 +158,9 @@ impl ReplicatedState {
         let withdrawn_index =
             self.genesis.target_index(&target).filter(|index| self.targets.is_withdrawn(*index));
         match self.log_receipt(&target, &envelope) {
-            Ok((verified, turn, manual_change)) => {
+            Ok((verified, order, manual_change)) => {
                 let receipt = Box::new(verified.receipt().clone());
-                changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
+                changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn: order }); // FOLD-A4
                 changes.extend(manual_change);
                 if let Some(index) = withdrawn_index {
                     self.reinstate_withdrawn_plan(index, verified.receipt(), changes);

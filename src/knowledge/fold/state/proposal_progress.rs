@@ -79,7 +79,7 @@ impl ReplicatedState {
         if self.proposals.by_target.is_empty() {
             return;
         }
-        let mut targets = Vec::new();
+        let mut affected_targets = Vec::new();
         let mut affects_all = false;
         let mut updates = Vec::new();
         for change in changes.iter() {
@@ -93,9 +93,9 @@ impl ReplicatedState {
                 }
                 FoldChange::ReceiptLogged { receipt, .. } => {
                     self.leave_manual_pause(receipt, &mut updates);
-                    targets.push(receipt.target.clone());
+                    affected_targets.push(receipt.target.clone());
                 }
-                FoldChange::Target { target, .. } => targets.push(target.clone()),
+                FoldChange::Target { target, .. } => affected_targets.push(target.clone()),
                 // An operator's request, such as a stop or a suspension, can affect any proposal.
                 FoldChange::OperatorRequestLogged { request, .. } => {
                     affects_all |= !request.is_from_proposer();
@@ -120,10 +120,10 @@ impl ReplicatedState {
             }
         }
         if affects_all {
-            targets = self.proposals.by_target.keys().cloned().collect();
+            affected_targets = self.proposals.by_target.keys().cloned().collect();
         }
         changes.extend(updates);
-        for target in &targets {
+        for target in &affected_targets {
             self.advance_proposals(target, changes);
         }
         if affects_all {
@@ -264,8 +264,9 @@ impl ReplicatedState {
             || self.end_of_late_change(proposal).is_some_and(|end| self.now() >= Some(end))
     }
 
-    /// Returns when a refused proposal's hold would end, if its change is in force all the same. An engine may commit a
-    /// write after its request has failed. Nothing restores such a change, because a person may have made it.
+    /// Returns when a refused proposal's time limit (its hold) would end, if its change is in force all the
+    /// same. That happens if the engine commits a write after the agent's request has failed. Nothing rolls
+    /// such a change back, because a person may have made it instead.
     fn end_of_late_change(&self, proposal: &Proposal) -> Option<UnixMillis> {
         if !self.genesis.rules.restores_every_hold() {
             return None;
@@ -414,8 +415,8 @@ impl ReplicatedState {
             return None;
         }
         let index = self.genesis.target_index(&change.target)?;
-        let policy = None;
-        self.way_back_obstacle(index, policy, change.to, change.from)
+        let skip_policy_mode = None; // No policy made the change.
+        self.way_back_obstacle(index, skip_policy_mode, change.to, change.from)
     }
 
     /// Returns why a proposal's change will not be rolled back: the rollback exceeds the target's limits, or
@@ -441,16 +442,20 @@ impl ReplicatedState {
             && expiry.is_some_and(|expiry| facts.now <= expiry.plus(self.genesis.parameters.stale_after))
     }
 
-    /// Returns whether a pause may have been rolled back in lost history, so that the present one is a person's (FOLD-N12).
+    /// Returns whether the proposal's pause may have been rolled back in blocks that were lost with a quorum.
+    /// If so, a person may have paused the target since, and that pause must not be undone (FOLD-N12).
     fn may_have_lost_its_rollback(&self, proposal: &Proposal) -> bool {
         let controls = self
             .genesis
             .target_index(&proposal.change.target)
             .and_then(|index| self.operations.target(index));
+        // The recovery from a lost quorum stops every target, with the key zero in place of an operator's.
+        let is_stopped_by_recovery =
+            |controls: &TargetControls| controls.stops().any(|(key, _)| key == KeyId::ZERO);
         // Rules 1 to 3 do not check for this case.
         self.genesis.rules.restores_every_hold()
             && proposal.change.to == DesiredState::Paused {}
-            && controls.is_some_and(|controls| controls.stops().any(|(key, _)| key == KeyId::ZERO))
+            && controls.is_some_and(is_stopped_by_recovery)
     }
 
     /// Returns the next state of a proposal whose change lasts only for a limited time (a hold), or `None` if

@@ -160,6 +160,7 @@ impl ReplicatedState {
         if !controls.is_stopped() {
             return None;
         }
+        // This is `None` if any stop has no end.
         let ends: Option<Vec<_>> =
             controls.stops().map(|(key, _)| controls.stop_details(key).until).collect();
         let refusal = ProposalRefusal::new("stopped", "an operator has stopped the target");
@@ -188,6 +189,8 @@ impl ReplicatedState {
         )
     }
 
+    /// Collects what the checks of a proposal need to know about its target. Fails before the first agreed
+    /// time, and for an unknown target.
     pub(super) fn target_facts(&self, id: &TargetId) -> Verdict<TargetFacts<'_>> {
         let Some(now) = self.now() else {
             return refuse("starting", "the cluster has not agreed on a time yet");

@@ -42,6 +42,8 @@ impl ReplicatedState {
         refuse("scope", format!("your scope includes no target of proposer {name}; it allows: {scope}"))
     }
 
+    /// Checks that the operator may control the proposer `name`, and that enabling it would lift at least one
+    /// operator's request to disable it.
     pub(super) fn check_may_enable(&self, operator: KeyId, name: &str) -> Verdict {
         self.check_may_control(operator, name)?;
         if self.disablers_overruled_by(operator, self.find_proposer(name)?).is_empty() {

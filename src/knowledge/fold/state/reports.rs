@@ -198,6 +198,8 @@ impl ReplicatedState {
             &mut self.histories,
             &mut self.sliding_counts,
         );
+        // Under rules 4, an increase covers its sender's export interval, so increases over different
+        // intervals must be made comparable (FOLD-R15).
         let increases_cover_periods = self.genesis.rules.tracks_senders();
         if increases_cover_periods {
             periods::align(&self.genesis, &self.histories, &mut readings);
@@ -273,7 +275,8 @@ fn invalidate_partial_balances(
 ) {
     let rules = genesis.rules;
     let is_partial = |selector: &Selector| is_too_new(selector) || is_incomplete(selector);
-    // Under rules 4, a window between two exports has no series, and that is not a loss (ANA-B2).
+    // Under rules 4, a window between two exports has no series, and that is not a loss (ANA-B2). So a
+    // balance is due only if one of its series is present, or its selector is too new to tell.
     let expects_values = |selector| {
         !rules.tracks_senders()
             || is_too_new(selector)
@@ -303,7 +306,9 @@ fn read_indicators(
 ) -> Vec<IndicatorReading> {
     let indicators = genesis.indicators().zip(indicator_usages(genesis)).zip(histories).enumerate();
     let readings = indicators.map(|(index, ((indicator, usage), history))| {
-        let as_used = |outcome| match usage.silence {
+        // For a policy that waits for a counter to stop rising, an increase of zero is the silence that it
+        // looks for.
+        let adapt_to_policy = |outcome| match usage.silence {
             Some(Silence::NoIncrease) => treat_zero_increase_as_no_samples(outcome), // FOLD-R8
             Some(Silence::NoSamples) | None => outcome,
         };
@@ -312,12 +317,12 @@ fn read_indicators(
             let query = history.query(usage, window, genesis.parameters.window);
             let mut merged =
                 streaks.remove(&index).unwrap_or_else(|| counted.merge_reading(indicator, query));
-            merged.outcome = as_used(merged.outcome);
+            merged.outcome = adapt_to_policy(merged.outcome);
             let silent_since = history.silent_since(genesis.parameters.window);
             counts.replace_with_sum(genesis, index, window, finality, silent_since, &mut merged);
             history.read(window, finality, &merged, usage, &genesis.parameters)
         } else {
-            let merged = as_used(counted.merge_indicator(indicator, usage.increases));
+            let merged = adapt_to_policy(counted.merge_indicator(indicator, usage.increases));
             let merged = counts.add_and_sum(genesis, index, window, finality, merged);
             let is_staggered = counted.has_awaited_series(&indicator.selector);
             history.update_and_read(window, finality, merged, is_staggered, genesis)

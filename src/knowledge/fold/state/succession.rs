@@ -221,21 +221,20 @@ impl ReplicatedState {
             }
         }
 
-        // Signatures count for an owner, so they are also dropped if the operator has left or has another
-        // owner.
-        let stays = |key| {
-            !is_newly_limited(key)
-                && owner(&self.operators, key)
-                    .is_some_and(|new_owner| owner(&former_operators, key) == Some(new_owner))
+        // FOLD-N5: signatures count for an owner, so they are also dropped if the operator has left or has
+        // another owner.
+        let has_same_owner = |key| {
+            owner(&self.operators, key)
+                .is_some_and(|new_owner| owner(&former_operators, key) == Some(new_owner))
         };
-        self.operations.retain_pending_signatures(stays); // FOLD-N5
+        self.operations.retain_pending_signatures(|key| !is_newly_limited(key) && has_same_owner(key));
         // FOLD-N3: logged plans keep the certificates of their own epoch.
         self.former_committees.push(std::mem::replace(&mut self.committee, committee));
         self.next_root = None;
         self.waiting.clear();
         self.targets.invalidate_changing_targets();
 
-        // The leap in cycle numbers is zero unless this epoch recovers from a lost quorum.
+        // `leap` is the number of cycles to skip. It is zero unless this epoch recovers from a lost quorum.
         let leap = self.committee.origin().map_or(0, |origin| origin.leap);
         if leap > 0 {
             // FOLD-N8: no new plan may reuse the number of a lost one.

@@ -41,11 +41,11 @@ impl TargetTable {
         let malformed = |error: io::Error| RestoreError::Malformed(error.to_string());
         let (mut records, envelopes, log, numbers, slot): EncodedTargetTable =
             BorshDeserialize::deserialize_reader(reader).map_err(malformed)?;
-        let shards = genesis.shard_count();
+        let shard_count = genesis.shard_count();
         if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
             return Err(RestoreError::Unsound("it does not have exactly one record per target"));
         }
-        if numbers.len() != shards || !log.is_well_formed() {
+        if numbers.len() != shard_count || !log.is_well_formed() {
             return Err(RestoreError::Unsound(
                 "it does not have one head number per shard, or its plan log is invalid",
             ));
@@ -68,7 +68,7 @@ impl TargetTable {
                 ));
             }
         }
-        let rosters = vec![OnceLock::new(); shards];
+        let rosters = vec![OnceLock::new(); shard_count];
         Ok(Self {
             records,
             log,

@@ -69,10 +69,10 @@ impl TargetTable {
         let Some((verify_within, _)) = record.newest_plan_limits(genesis) else { return };
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
         // An agent never applies an expired plan, however late its receipt arrives.
-        let by = now.min(newest.document().expires_at).plus(verify_within);
+        let new_deadline = now.min(newest.document().expires_at).plus(verify_within);
         // A delay of up to one window is normal.
-        if by > pending.by.plus(genesis.parameters.window) {
-            pending.by = by;
+        if new_deadline > pending.by.plus(genesis.parameters.window) {
+            pending.by = new_deadline;
             let values = pending.policy.map_or_default(recent_values);
             if pending
                 .policy(genesis)
@@ -150,7 +150,7 @@ impl TargetTable {
         let record = self.records.get_mut(index)?;
         // The gain may be measured before the plan is due. The time is unused, because the wait ends at once.
         record.await_gain(UnixMillis::ZERO, genesis);
-        self.changing = None;
+        self.changing = None; // The cached set of changing targets is now out of date.
         record.settle_gain(effect, genesis)
     }
 
@@ -208,12 +208,13 @@ impl TargetTable {
         let end = closed.window.end_time(genesis.parameters.window);
         let mut changes = Vec::new();
         for (TargetRecord { state, .. }, target) in self.records.iter_mut().zip(&genesis.targets) {
-            let present = (state.state, state.newest_plan, state.contradiction);
             for (name, record) in &mut state.advice {
                 let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
                 // The outcome is known only if the target has the same state and newest plan as then, and its
                 // metrics do not contradict that state.
-                let is_untouched = present == (advice.from, advice.newest_plan, None);
+                let is_untouched = state.state == advice.from
+                    && state.newest_plan == advice.newest_plan
+                    && state.contradiction.is_none();
                 let outcome = match genesis.policy_index(name) {
                     Some(index) if is_untouched => {
                         evaluate_symptom(closed, genesis, index, &advice.seen).into()

@@ -163,17 +163,13 @@ impl TargetTable {
         let mut withdrawn = Vec::new();
         for (index, target) in genesis.present_targets() {
             let Some(record) = self.records.get_mut(index) else { continue };
-            let is_limited = record.newest_plan_lacks_receipt()
-                && limits.has_target_limit(
-                    genesis,
-                    index,
-                    record.newest_plan_has_reason(PlanReason::Proposal),
-                );
+            let is_proposal = || record.newest_plan_has_reason(PlanReason::Proposal);
+            // Whether any policy's `changing_at_once` applies to this target's unanswered plan.
+            let is_limited =
+                record.newest_plan_lacks_receipt() && limits.has_target_limit(genesis, index, is_proposal());
             if record.track_unanswered(operations.target(index), is_limited, now, genesis) {
-                withdrawn.push((
-                    index,
-                    build_target_update(&target.id, TargetUpdate::PlanWithdrawn(record.state.newest_seq)),
-                ));
+                let update = TargetUpdate::PlanWithdrawn(record.state.newest_seq);
+                withdrawn.push((index, build_target_update(&target.id, update)));
             }
         }
         withdrawn
@@ -181,6 +177,8 @@ impl TargetTable {
 
     /// Halts the templates whose plans failed or were undone on too many targets (FOLD-S9).
     pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<FoldChange> {
+        // Counts the targets of one pattern, or of none, to which a template's plans were applied in the last
+        // hour. The template's failures are measured against that number.
         let count_changed_targets = |template: &Template, pattern: Option<&str>| {
             let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
             let has_changed = |(policy, index): &(&Policy, &usize)| {
@@ -242,7 +240,7 @@ impl TargetTable {
                 &self.records.get(genesis.target_index(&policy.action.as_ref()?.target)?)?.tracking;
             tracking.answered.get(&policy.name).copied().max(tracking.restraints.changed_by_hand)
         };
-        // The empty fields are filled in later.
+        // The empty fields depend on more than the targets, so the callers fill them in.
         PlanningBlockers {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),

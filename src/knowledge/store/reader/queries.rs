@@ -38,6 +38,8 @@ impl ArchiveQuery<'_> {
     #[expect(clippy::too_many_lines, reason = "one arm for each query")]
     pub(super) async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
         match self {
+            // The plans are newest first. They start at the oldest plan with a `seq` of at least `before`, if
+            // there is one.
             Self::Plans { target, before, limit } => sqlx::query_scalar!(
                 "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
                  WHERE p.target = $1
@@ -86,7 +88,9 @@ impl ArchiveQuery<'_> {
             .fetch_all(connection)
             .await
             .map_err(StatementError::error_mapper_for_table("history")),
-            // The names of a template's instances start with `template@`, and `A` follows `@`.
+            // `name` may be a policy, a target or a template. The names of a template's instances start with
+            // `template@`, so they sort bytewise (`~<~`) between that and `templateA`, because `A` follows
+            // `@` in ASCII.
             Self::Reasons { name, at, after, limit } => sqlx::query_scalar!(
                 r#"SELECT convert_to(explanation::text, 'UTF8') AS "explanation!" FROM policy_reasons
                    WHERE (policy = $1 OR target = $1 OR policy ~>=~ ($1 || '@') AND policy ~<~ ($1 || 'A'))
@@ -127,7 +131,8 @@ impl ArchiveQuery<'_> {
     }
 }
 
-/// Returns envelopes, each preceded by its height as eight big-endian bytes.
+/// Returns up to `limit` envelopes in log order, from the height `from` on and without the first `skip`. Each
+/// is preceded by its height as eight big-endian bytes.
 async fn fetch_documents(
     connection: &mut PgConnection,
     kind: AuditDocuments,
@@ -169,10 +174,13 @@ async fn fetch_windows(
     metrics: &[String],
     statistics: &[String],
 ) -> Result<Vec<Vec<u8>>, StatementError> {
-    // `s` is the matching series. `w` is the page's windows, of which there are fewer if there are many
-    // series. `partial` counts the reports that may have missed any source, and `missed_sources` has, for
-    // each other report, the sources that it may have missed, as text. A source is listed in `missed` if at
-    // least a third of the reports may have missed it. `next` is the start of the next page.
+    // The parts of the query:
+    // - `s` has the matching series.
+    // - `w` has the page's windows. The more series there are, the fewer windows fit.
+    // - `partial` counts a window's reports that may have missed any source.
+    // - `missed_sources` has the sources that each other report may have missed, as text.
+    // - `missed` lists the sources that at least a third of the reports may have missed.
+    // - `next` is the start of the next page.
     //
     // Values are looked up per window, because a range scan would also read all other metrics.
     sqlx::query_scalar!(

@@ -93,6 +93,8 @@ fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
 fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
     loop {
         // The subject is a list of sets, each with an attribute that consists of an identifier and a value.
+        // `split_der_value` returns the contents of the first element and the bytes after it, or `None` at
+        // the end.
         let (set, rest) = split_der_value(subject)?;
         let (attribute, _) = split_der_value(set)?;
         if let Some(value) = attribute.strip_prefix(&COMMON_NAME) {

@@ -106,19 +106,20 @@ fn expected_range(
     }
 }
 
-/// Computes a statistic over the pooled values of several series.
+/// Computes a statistic over the pooled values of several series, as the lowest and highest value that it may
+/// have. The two differ only for a quantile.
 fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quantity, Quantity)> {
     let levels = seen.iter().filter_map(|seen| match seen {
         RawSamples::Level(values) => Some(values),
         RawSamples::Rise(_) | RawSamples::Values(_) => None,
     });
     let levels: Vec<i64> = levels.flatten().copied().collect();
-    let gained = seen.iter().filter_map(|seen| match seen {
+    let histograms = seen.iter().filter_map(|seen| match seen {
         RawSamples::Values(values) => Some(values),
         RawSamples::Level(_) | RawSamples::Rise(_) => None,
     });
-    let gained: Vec<&Vec<u32>> = gained.collect();
-    let mut values: Vec<u32> = gained.iter().copied().flatten().copied().collect();
+    let histograms: Vec<&Vec<u32>> = histograms.collect();
+    let mut values: Vec<u32> = histograms.iter().copied().flatten().copied().collect();
     values.sort_unstable();
     let exact = |value: Option<i64>| value.map(|value| (to_quantity(value), to_quantity(value)));
     let quantile = |hundredths: usize| {
@@ -246,6 +247,8 @@ impl MergeScenario {
     }
 }
 
+/// Generates a committee size and at least a quorum of reports, of which up to f are wrong. Each honest
+/// replica has a 40% chance of receiving samples of its own instead of the shared ones.
 fn arbitrary_scenarios() -> impl Strategy<Value = MergeScenario> {
     (0..COMMITTEE_SIZE_CASES.len())
         .prop_flat_map(|index| {

@@ -55,7 +55,8 @@ impl CountedReports<'_> {
         let (zero_count, without_samples) =
             if treats_missing_as_zero { (silent_reports, 0) } else { (0, silent_reports) };
 
-        // This merges whichever `value` is taken from each reading.
+        // Merges one value from each reading, which `value` selects. It serves for the reading itself and for
+        // its increases up to each age.
         let merge = |value: &dyn Fn(&ReportReading) -> Option<Interval>| {
             let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zero_count);
             self.merge(&mut with_value().filter_map(value).chain(zeros).collect::<Vec<_>>(), without_samples)
