@@ -149,7 +149,8 @@ pub(crate) fn fallback_state(
             && plan.to == goal
             && plan.applied
     };
-    // PLAN-23: a change to the target within an hour of a fallback is assumed to be deliberate.
+    // PLAN-23: if the target has left the goal within an hour, someone moved it on purpose, so do not move it
+    // back.
     let blocked_until =
         context.target.recent_plans.iter().filter(reached_goal).map(|plan| plan.at.plus(HOUR)).max();
     if let Some(until) = blocked_until
@@ -205,7 +206,7 @@ fn requested_amount(change: ActionKind, amount: u32, observed: Option<Interval>)
     let present = i64::from(amount);
     match change {
         ActionKind::AddSlots(more) => present + i64::from(more),
-        ActionKind::SetSlots(amount) => i64::from(amount),
+        ActionKind::SetSlots(fixed) => i64::from(fixed),
         // PLAN-11: for `Scale`, the finding's observed value is the range of sizes that the load needs. Scale
         // up to its lower end or down to its upper end. Inside the range, nothing changes.
         ActionKind::Scale => observed.map_or(present, |asked| {
@@ -270,6 +271,8 @@ fn step_toward_requested(
         return Err(HoldReason::OutOfBounds); // PLAN-5: the plan's rollback state would be out of bounds.
     }
     let current = i64::from(amount);
+    // `requested` is what the policy asks for, `wanted` also keeps the slots that the load needs, and
+    // `reached` below is as near to that as the limits allow.
     let requested = requested_amount(action.change, amount, context.finding.observed);
     let wanted = apply_capacity_floor(requested, amount, context.floor)?;
     let AmountLimits { min, max, max_step } = narrow_limits(bounds, &context.bounds, amount, wanted)?;
@@ -330,11 +333,10 @@ fn narrow_limits(
     if is_blocked_by_min || is_blocked_by_max {
         return Err(HoldReason::Noop);
     }
-    Ok(AmountLimits {
-        min: limits.min.max(bounds.min.min(amount)),
-        max: limits.max.min(bounds.max.max(amount)),
-        ..limits
-    })
+    // An amount that is already outside a bound may stay where it is.
+    let lowest_allowed = bounds.min.min(amount);
+    let highest_allowed = bounds.max.max(amount);
+    Ok(AmountLimits { min: limits.min.max(lowest_allowed), max: limits.max.min(highest_allowed), ..limits })
 }
 
 /// Raises the requested amount to the size that the load needs, but never above the current `amount` (PLAN-41).

@@ -109,7 +109,7 @@ pub fn plan_with_filter<'a>(
     planned.report.policies = decisions.into_iter().flatten().collect();
     let needs_bundle = !planned.plans.is_empty() || !planned.advice.is_empty();
     if needs_bundle
-        && let Some((_, bundle)) = cycle.evidence.take()
+        && let Some((_digest, bundle)) = cycle.evidence.take()
         && bundle.len() <= MAX_BUNDLE_BYTES
     {
         planned.bundle = Some(bundle);

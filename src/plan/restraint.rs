@@ -42,8 +42,8 @@ pub(crate) fn check_restraints(
         return Err(HoldReason::PausedByHand);
     }
     // PLAN-33: a manual change starts the target's cooldown, as a plan does.
-    let cooldown = restraints.changed_by_hand.map(|at| at.plus(target.cooldown));
-    if let Some(until) = cooldown.filter(|until| now < *until) {
+    let manual_cooldown_end = restraints.changed_by_hand.map(|at| at.plus(target.cooldown));
+    if let Some(until) = manual_cooldown_end.filter(|until| now < *until) {
         return Err(HoldReason::ChangedByHand { until });
     }
     // PLAN-34: back off from a target whose plans were not applied.

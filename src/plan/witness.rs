@@ -62,6 +62,7 @@ pub fn check_witness_independence(
     for witness in witnesses {
         match source_owners(witness, genesis) {
             Ok(witness_owners) => {
+                // One witness without a shared owner is enough.
                 let Some(&shared) = witness_owners.intersection(&policy_owners).next() else { return Ok(()) };
                 last_error = WitnessError::SameOwner { owner: shared.to_owned() };
             }

@@ -26,6 +26,7 @@ pub(super) fn is_within_blast_radius(
         max_changing: pattern
             .and_then(|name| snapshot.genesis.pattern(name))
             .map(|pattern| pattern.max_changing),
+        // A target that is already changing is counted already.
         added_by_plan: u64::from(state.changing_until.is_none()),
     };
     let cluster_limit_thousandths = snapshot.genesis.parameters.changing_milli;

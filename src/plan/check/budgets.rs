@@ -37,7 +37,7 @@ pub(super) fn target_cooldown_has_passed(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     // From rules 4 on, the end of a proposal's hold must not leave the target in a state that a calendar
-    // rules out.
+    // rules out. A proposal's plans are logged under its label, in place of a policy's name.
     let is_calendar_policy = policy.is_some_and(|policy| policy.calendar_condition().is_some());
     let hold_has_just_ended = state
         .recent_plans
@@ -83,6 +83,7 @@ fn cooldown_has_passed(
     let window_ms = snapshot.genesis.parameters.window.as_millis();
     let partial_window_ms = jitter_ms.checked_rem(window_ms).unwrap_or(jitter_ms);
     let jitter = Millis::new(jitter_ms - partial_window_ms);
+    // The state keeps only the plans of the last hour, so no longer wait could be enforced.
     let wait = cooldown.plus(jitter).min(MAX_WAIT);
     for logged in &state.recent_plans {
         if policy.is_some_and(|name| name != logged.policy) {
@@ -177,6 +178,7 @@ pub(super) fn is_within_slot_limits(
     if is_in_dead_band(added, &controls.up) || is_in_dead_band(removed, &controls.down) {
         return false;
     }
+    // Add the policy's changes of the last hour to this plan's own.
     for logged in plans_that_count(state, snapshot) {
         let uses_budget =
             logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);

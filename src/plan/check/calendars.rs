@@ -29,7 +29,8 @@ fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>
     // The cap bounds the work for a plan that expires too late, which I12 rejects anyway.
     let last_valid_at = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(MAX_PLAN_LIFETIME));
     let minutes = plan.issued_at.as_millis() / MINUTE_MS..=last_valid_at.as_millis() / MINUTE_MS;
-    // A calendar that is missing, or whose time zone offsets have run out, allows nothing.
+    // Tests that every minute is inside the calendar if `must_be_in`, and otherwise outside it. A calendar
+    // that is missing, or whose time zone offsets have run out, allows nothing.
     let holds_throughout = |calendar: Option<&Calendar>, must_be_in: bool| {
         minutes.clone().all(|minute| {
             let time = UnixMillis::new(minute * MINUTE_MS);
@@ -38,11 +39,9 @@ fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>
     };
     // A freeze does not block notifications.
     let is_notification = matches!(plan.desired, DesiredState::Told { .. });
-    let avoids_freezes = is_notification
-        || governance.freezes_for(&plan.target).all(|(_, freeze)| {
-            let must_be_in = false;
-            holds_throughout(Some(freeze), must_be_in)
-        });
+    let stays_outside = |freeze: &Calendar| holds_throughout(Some(freeze), false);
+    let avoids_freezes =
+        is_notification || governance.freezes_for(&plan.target).all(|(_, freeze)| stays_outside(freeze));
     // A schedule lets a policy act either only during a calendar (`is_during`), or only outside it.
     let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
     avoids_freezes

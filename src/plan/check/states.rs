@@ -203,7 +203,8 @@ pub(super) fn may_fall_back(
         return false;
     };
     let is_nearer = moves_towards_fallback(fallback.change, plan);
-    // A change to the target within an hour of a fallback is assumed to be deliberate.
+    // If the target has left the fallback state within an hour, someone moved it on purpose, so the policy
+    // must not move it back.
     let fell_back_recently = state.recent_plans.iter().any(|logged| {
         logged.policy == policy.name
             && logged.reason == PlanReason::Fallback

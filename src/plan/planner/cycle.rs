@@ -59,6 +59,8 @@ pub(super) struct PriorityKey {
 }
 
 impl<'a> CyclePlanner<'a> {
+    /// Creates the planner for one cycle. `snapshot` may lack uninvolved targets, and `complete` returns the
+    /// full one on demand.
     pub(super) fn new(
         snapshot: &'a Snapshot<'a>,
         complete: &'a dyn Fn() -> &'a Snapshot<'a>,

@@ -139,20 +139,20 @@ impl<'a> CyclePlanner<'a> {
 
     /// Checks that no other policy has already made a plan for the same target in this cycle (PLAN-1).
     pub(super) fn check_target_has_no_plan(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
-        let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
+        let Some(earlier_policy) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
         // Work out for the report why the other policy was tried first.
-        let winner = self.priority_key(first);
-        let loser = self.priority_key(policy);
-        let only_winner_rolls_back = loser.has_no_rollback && !winner.has_no_rollback;
+        let winner_priority = self.priority_key(earlier_policy);
+        let loser_priority = self.priority_key(policy);
+        let only_winner_rolls_back = loser_priority.has_no_rollback && !winner_priority.has_no_rollback;
         let because = if only_winner_rolls_back {
             Precedence::TakesBack
-        } else if winner.failures_in_a_row < loser.failures_in_a_row {
+        } else if winner_priority.failures_in_a_row < loser_priority.failures_in_a_row {
             Precedence::FailedLess
         } else {
             // The winner comes first in the configuration.
             Precedence::StandsFirst
         };
-        Err(HoldReason::TargetTaken { by: first.name.clone(), wanted: plan.desired, because })
+        Err(HoldReason::TargetTaken { by: earlier_policy.name.clone(), wanted: plan.desired, because })
     }
 }
 

@@ -91,6 +91,7 @@ impl CyclePlanner<'_> {
             prev: facts.state.newest_plan,
             issued_at: now,
             not_before: now,
+            // The plan must not expire while it may still be logged.
             expires_at: now.plus(PLAN_LIFETIME.max(genesis.parameters.activation_limit)),
             desired: to,
             preconditions: Preconditions { state: from },
