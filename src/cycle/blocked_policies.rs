@@ -121,12 +121,12 @@ pub fn policies_with_stopped_series(
             return None;
         }
         let readings = readings.get(indices)?;
-        let has_no_samples =
+        let are_all_silent =
             readings.iter().all(|reading| matches!(reading, IndicatorReading::NoSamples { .. }));
-        let had_samples = readings
+        let any_had_samples = readings
             .iter()
             .any(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
-        let has_stopped = has_no_samples && had_samples;
+        let has_stopped = are_all_silent && any_had_samples;
         has_stopped.then(|| BlockedPolicy {
             policy: declared.name.clone(),
             by: "no_samples",

@@ -155,6 +155,7 @@ impl CycleDriver {
                 parameters,
             )
         } else {
+            // This is a first start, or a restart within an epoch.
             ReportSchedule::resume_after(cycle.newest_reported_window(), parameters, now)
         };
         Self {

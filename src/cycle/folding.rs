@@ -83,9 +83,11 @@ impl Cycle {
         }
     }
 
-    /// Processes one change of the replicated state. It analyzes a window that closed or a range of skipped
-    /// windows, or signs a new head. Returns the findings of the newest window. `findings` holds those so
-    /// far, which a closed window replaces.
+    /// Reacts to one change of the replicated state, for example by analyzing a closed window or signing a
+    /// new head. Any changes that result are appended to `changes`.
+    ///
+    /// `findings` holds the findings so far of the newest closed window, and is returned updated: a window
+    /// that closes replaces them, and a finding of the fold is added.
     fn process_change(
         &mut self,
         change: &FoldChange,

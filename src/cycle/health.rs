@@ -59,9 +59,9 @@ impl WindowProgress {
             && agreed >= self.started_at.plus(parameters.window.times(WARM_UP_WINDOWS))
     }
 
-    /// Returns how long after its end the newest closed window closed, or how overdue the next window is if
-    /// that is clearly longer. `now` must come from the replica's own clock, because the cluster's agreed
-    /// time stops without a quorum.
+    /// Returns how long after its end the `newest` closed window closed. If the next window is already
+    /// overdue by over one window more than that, returns how overdue it is, so that a stall shows. `now`
+    /// must come from the replica's own clock, because the cluster's agreed time stops without a quorum.
     #[must_use]
     pub fn window_lag(
         &self,

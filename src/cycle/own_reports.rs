@@ -127,7 +127,8 @@ fn encode_as_unconfirmed(unseen: &UnseenSources, named: &BTreeSet<&SourceId>, ru
     MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() })
 }
 
-/// Encodes the unconfirmed `sources` against the `named` ones. `has_others` is set if that list is incomplete.
+/// Encodes the `sources` whose samples may not have arrived. Only those among `named` are listed, because any
+/// list implies the sources that no policy names. `has_others` is set if further sources are affected too.
 fn to_unconfirmed(
     sources: &BTreeSet<SourceId>,
     has_others: bool,

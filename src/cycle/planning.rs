@@ -145,7 +145,7 @@ impl Cycle {
         let all_findings: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let genesis = self.state.genesis();
         let policies = all_findings.iter().filter_map(|finding| genesis.policy(finding.policy.as_deref()?));
-        let affected: BTreeSet<usize> =
+        let targets_with_findings: BTreeSet<usize> =
             policies.filter_map(|policy| genesis.target_index(&policy.action.as_ref()?.target)).collect();
         let take_snapshot = |is_wanted: &dyn Fn(usize) -> bool| {
             let mut snapshot = self.state.partial_snapshot(closed, is_wanted);
@@ -159,11 +159,11 @@ impl Cycle {
             plan_with_vetoes(veto_check, &|| &complete)
         };
         // The complete snapshot may be needed anyway, so a partial one pays off only if it is small.
-        let affects_most_targets = 2 * affected.len() > genesis.targets.len();
+        let affects_most_targets = 2 * targets_with_findings.len() > genesis.targets.len();
         if affects_most_targets {
             return plan_from(&complete);
         }
-        let partial = take_snapshot(&|index| affected.contains(&index));
+        let partial = take_snapshot(&|index| targets_with_findings.contains(&index));
         let planned = plan_from(&partial);
         debug_assert_eq!(planned, plan_from(&complete));
         planned

@@ -69,8 +69,8 @@ impl DoubleReportDetector {
     }
 }
 
-/// Evicts a report that is too old to matter, or else the one furthest in the future. `closed` is the newest
-/// closed window.
+/// Evicts a report that is too old to matter, or else the one furthest in the future, so that a replica
+/// cannot push out its current reports with far-off ones. `closed` is the newest closed window.
 fn evict_one_report(reports: &mut BTreeMap<WindowIndex, SignedReport>, closed: Option<WindowIndex>) {
     let first_retained = closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
     let oldest_has_expired =

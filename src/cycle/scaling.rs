@@ -19,7 +19,8 @@ impl Cycle {
         self.analyzer.learned_scaling(index)
     }
 
-    /// Returns the size that the load needs and the pool's `max`, if the policy at `index` may act and needs more.
+    /// Returns the size that the load needs and the pool's maximum, in that order, if the policy at `index`
+    /// may act and needs more than both that maximum and the pool's current size.
     #[must_use]
     pub fn required_size_above_max(&self, index: usize) -> Option<(u32, u32)> {
         let genesis = self.state.genesis();

@@ -90,7 +90,8 @@ impl Cycle {
         if self.submissions.len() > self.collector.capacity() {
             self.submissions.pop_first();
         }
-        // More plans wait for the next tick and go together, because each block with a plan costs a new head.
+        // Submit a few plans at once. A larger number waits for the next tick and goes together, because each
+        // block with a plan costs a new head.
         if self.submissions.len() <= MAX_UNBATCHED_PLANS {
             self.submit_due_certificates();
         }

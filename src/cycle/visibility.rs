@@ -139,7 +139,6 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
     let Some(value) = reading.value() else {
         return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };
-    // Lost samples can leave a range without an upper end.
     let is_quantile = policy.indicator.statistic.quantile().is_some();
     let is_too_wide = match &policy.condition {
         Condition::Threshold { side, enter, .. } => is_too_wide_for_threshold(policy, *side, *enter, value),
@@ -149,7 +148,8 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         | Condition::Brake { .. }
         | Condition::Detection { .. }
         | Condition::Expression { .. } => {
-            // A quantile in a histogram's outermost bucket is unbounded even if no samples were lost.
+            // Lost samples leave a range without an end. But so does a quantile in a histogram's outermost
+            // bucket, even if none were lost.
             value.is_unbounded() && !is_quantile
         }
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,

@@ -39,6 +39,7 @@ impl FoldLag {
             self.previous_wait = Millis::ZERO;
             return Millis::ZERO;
         }
+        // If no block is being timed, start with the newest committed one.
         let (timed_height, timed_since) = *self.timed.get_or_insert((self.committed, now));
         let wait = now.since(timed_since);
         // The timed block is folded, so start timing the newest one.

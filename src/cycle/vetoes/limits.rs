@@ -100,7 +100,8 @@ impl<'a> SharedLimits<'a> {
             }
             let resumed_since = || limit.ended.iter().filter(|pause| pause.end >= since);
             let Some(first_resume) = resumed_since().map(|pause| pause.end).min() else { continue };
-            // Count the targets that were paused together just before the first resume.
+            // The cap was full if the targets that are still paused, and those that were paused just before
+            // the first resume, fill it together.
             let resumed = resumed_since().filter(|pause| pause.start <= first_resume).count();
             let still_paused = limit.counted.len();
             if still_paused + resumed >= limit.most && self.binds(template, change.source) {

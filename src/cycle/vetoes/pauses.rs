@@ -29,8 +29,12 @@ pub struct AutomaticPause {
     pub is_confirmed: bool,
 }
 
-/// Returns the automatic pause that the target at `index` has, or may have. A plan to pause it counts until the state
-/// shows that the plan was deliberate or had no effect. That includes the plan of a removed target or policy.
+/// Returns the pause by a policy or a proposer that the target at `index` has, or may have, with the latest
+/// time at which it can have started. It is confirmed if a receipt shows that such an author made it.
+///
+/// Otherwise a plan to pause the target counts as an unconfirmed pause, until the state shows that the plan
+/// was deliberate (a calendar's or an operator's) or had no effect. That includes the plan of a removed
+/// target or policy.
 #[doc(hidden)]
 #[must_use]
 pub fn automatic_pause(state: &ReplicatedState, index: usize) -> Option<AutomaticPause> {
@@ -46,6 +50,7 @@ pub fn automatic_pause(state: &ReplicatedState, index: usize) -> Option<Automati
     } else if had_no_effect(state, index) {
         return None;
     } else {
+        // An agent may apply the plan until it expires.
         plan.expires_at
     };
     Some(AutomaticPause { latest_start, is_confirmed: false })
@@ -85,9 +90,11 @@ fn had_no_effect(state: &ReplicatedState, index: usize) -> bool {
         return false;
     }
     if state.plan_without_receipt(index).is_some() {
+        // If the plan had caused the pause, its receipt would have arrived by now.
         now.since(view.observed_at()) >= MAX_RECEIPT_DELAY
     } else {
-        // An engine can commit a write after its request has failed, and after the plan has expired.
+        // `unapplied` counts the plans that have failed in a row. Such a plan may still be the cause, because
+        // an engine can commit a write after its request has failed, and after the plan has expired.
         view.restraints.unapplied == 0
     }
 }
@@ -124,9 +131,10 @@ fn last_resume_at_cap(state: &ReplicatedState, template: &Template, group: &[usi
     let not_stopped = group.iter().filter(|index| !state.is_taken_over(**index));
     let paused_since = Vec::from_iter(not_stopped.filter_map(|index| capped_pause_start(state, *index)));
     let was_full = |time: &UnixMillis| {
-        let since_ended = ended.iter().filter(|pause| (pause.start..=pause.end).contains(time)).count();
-        let lasting = paused_since.iter().filter(|start| *start <= time).count();
-        since_ended + lasting >= cap
+        let paused_then_and_since_resumed =
+            ended.iter().filter(|pause| (pause.start..=pause.end).contains(time)).count();
+        let paused_then_and_still = paused_since.iter().filter(|start| *start <= time).count();
+        paused_then_and_since_resumed + paused_then_and_still >= cap
     };
     ended.iter().map(|pause| pause.end).filter(was_full).max()
 }
