@@ -30,13 +30,15 @@ pub async fn run_command(
     max_output: Option<u64>,
 ) -> Result<Vec<u8>, ActuatorError> {
     // One extra byte reveals that the limit was exceeded.
-    let keep = max_output.map_or(0, |limit| limit + 1);
+    let bytes_to_capture = max_output.map_or(0, |limit| limit + 1);
     let failed = |source| ActuatorError::Command { command: name.to_owned(), source };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(failed)?;
     let group = child.id();
     let started = Instant::now();
-    let (output, complaint) = communicate(&mut child, input, keep, timeout).await.map_err(failed)?;
+    let (output, complaint) =
+        communicate(&mut child, input, bytes_to_capture, timeout).await.map_err(failed)?;
+    // `communicate` also returns if the command is still running, so wait for the rest of the timeout.
     let Ok(status) = tokio::time::timeout(timeout.saturating_sub(started.elapsed()), child.wait()).await
     else {
         kill_process_group(group);

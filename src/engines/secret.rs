@@ -56,8 +56,8 @@ impl SecretSource {
         let (place, text) = match self {
             Self::File(path) => {
                 let unreadable = |source| SecretFileError::Unreadable { path: path.clone(), source };
-                // Read more than twice the limit, so that an oversized UTF-16 secret is still too long after
-                // truncation.
+                // UTF-16 takes two bytes for an ASCII character. Read twice the limit and a few bytes more,
+                // so that an oversized secret is still too long after truncation.
                 let text = text_file::read_from(open_secret(path)?.take(2 * MAX_SECRET_BYTES + 8))
                     .map_err(unreadable)?;
                 (path.display().to_string(), text)

@@ -32,7 +32,7 @@ struct Refusal {
 
 impl LoginBackoff {
     /// Returns the earlier refusal's status and text if these secrets must not be sent now, or `None` if they
-    /// may.
+    /// may. Allowing a refused secret another attempt also starts the next, longer delay.
     pub fn held_back(&self, secrets: &[Secret]) -> Option<(StatusCode, String)> {
         let mut latest = self.lock();
         // Changed secrets are tried at once.

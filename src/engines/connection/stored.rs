@@ -44,6 +44,7 @@ pub struct HeaderFile {
 struct LastRead<T>(Arc<Mutex<Option<T>>>);
 
 impl StoredSecret {
+    /// Returns the current secret. A regular file is read again each time, and a variable only once.
     pub fn read(&self) -> Result<Secret, SecretError> {
         match &self.source {
             Origin::Stored(source @ SecretSource::File(path)) => {
@@ -83,8 +84,8 @@ impl HeaderFile {
 }
 
 impl<T: Clone> LastRead<T> {
-    /// Reads the value again if `path` is a regular file. Returns the last value if it is not, or if the read
-    /// fails.
+    /// Returns a fresh value from `read`, and caches it. After the first success, the cached value is
+    /// returned instead if `path` is not a regular file, or if `read` fails.
     fn refresh<E>(&self, path: Option<&Path>, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // A pipe, such as the shell's `<(command)`, can be read only once.

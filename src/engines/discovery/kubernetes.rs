@@ -179,6 +179,7 @@ impl EngineClient {
         Ok(found)
     }
 
+    /// Calls `on_object` for each object of the Kubernetes list at `path`, following its continuation tokens.
     async fn read_kubernetes_pages<T: DeserializeOwned + Default>(
         &self,
         path: &str,

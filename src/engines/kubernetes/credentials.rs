@@ -60,6 +60,7 @@ impl ClusterCredentials {
     /// plugin.
     pub(super) fn open(access: ClusterAccess) -> Result<Self, KubeconfigError> {
         let credentials = Self { access, login: Mutex::default() };
+        // Build a session from the kubeconfig alone, to check its files and to see whether it has secrets.
         let session = credentials.connect(PluginCredentials::default())?;
         let ClusterAccess { server, plugin, .. } = &credentials.access;
         HttpClient::new().check_address(server).map_err(KubeconfigError::from_cause)?;
@@ -96,6 +97,7 @@ impl ClusterCredentials {
         {
             // Credentials are renewed early, so the old ones are used until the server rejects them.
             tracing::warn!(target: LOG_TARGET, error, "cannot renew the Kubernetes credentials; using the previous ones");
+            // Try the renewal again after this period.
             *at = Instant::now();
             *lifetime = FILE_LIFETIME;
             return Ok(Arc::clone(used));

@@ -44,7 +44,7 @@ impl YamlNode {
 fn set(mapping: &mut Map<String, Value>, key: String, value: Value) {
     match (key.as_str(), value) {
         ("<<", Value::Object(merged)) => mapping.extend(merged),
-        // In a list, the first mapping wins.
+        // In a list, the first mapping wins, so it is merged last.
         ("<<", Value::Array(list)) => {
             list.into_iter().rev().for_each(|merged| set(mapping, key.clone(), merged));
         }

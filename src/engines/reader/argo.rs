@@ -183,8 +183,8 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     Definition {
         is_paused: spec.suspend || is_stopped,
         schedule: Some(describe_schedule(&(schedules.join(" and ") + when_note), spec.timezone.as_deref())),
-        // `Brief` relies on the controller's count of successes, so it is not used if Workflows are deleted before
-        // they are counted.
+        // `Brief` relies on the controller's count of successes. A deleted run with no counted success
+        // suggests that Workflows are deleted before they are counted, so that count cannot be trusted.
         retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
         } else {
@@ -197,7 +197,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         failure_limit: is_stopped.then_some(NonZeroU16::MIN),
         due_times: match timetables {
             Some(timetables) if spec.when.is_empty() => DueTimes::SinceLastSuccess {
-                after: find_start_of_debt(cron, &listed.runs, has_only_failed, now),
+                after: find_start_of_missed_runs(cron, &listed.runs, has_only_failed, now),
                 timetables,
             },
             None if load_error.is_none() => DueTimes::Unreadable,
@@ -247,6 +247,7 @@ fn list_runs(
     let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
     let is_last_deleted = due_times.iter().all(|due| *due < last_scheduled);
     let successes_kept_from = find_start_of_kept_successes(cron, &listed.runs, now);
+    // The absence of a run proves a failure only if a success would have left a trace.
     let would_success_be_visible = has_only_failed || successes_kept_from.is_some();
     if would_success_be_visible {
         let would_last_success_be_kept =
@@ -292,8 +293,9 @@ fn list_existing_runs(cron: &CronWorkflow, workflows: &[&Workflow]) -> ListedRun
     listed
 }
 
-/// Returns the due time of the oldest success from which on Argo has kept every success, if there is one. The
-/// history limit deletes the oldest successes first.
+/// Returns a due time from which on no success has been deleted, so that a missing run after it must have
+/// failed. That is the time of the oldest existing success, because the history limit deletes the oldest
+/// first. Returns `None` if no such conclusion is possible.
 fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
     // No failure was ever counted, so a missing run must not be taken for one.
     if cron.status.succeeded > 0 && cron.status.failed == 0 {
@@ -302,13 +304,14 @@ fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMilli
     let strategy = &cron.spec.workflow_spec.ttl_strategy;
     let ttl = strategy.seconds_after_success.or(strategy.seconds_after_completion);
     let ttl = ttl.and_then(|seconds| u32::try_from(seconds).ok());
-    // Argo also deletes a success once it is older than the TTL. One that still exists predates that setting,
-    // and newer ones may have been deleted, so it is skipped.
+    // Argo also deletes a success once it is older than the TTL. An older one that still exists was created
+    // before the TTL was set. It proves nothing about the newer ones, so it is skipped.
     let kept_from = ttl.map_or(UnixMillis::ZERO, |seconds| now.minus(Millis::from_secs(seconds.into())));
     runs.iter().find(|run| run.succeeded_at().is_some_and(|ended| ended >= kept_from)).map(|run| run.due)
 }
 
-/// Returns whether the controller has counted a failure for every time that was due.
+/// Returns whether no run has succeeded since the CronWorkflow's creation: each due time so far is accounted
+/// for by the controller's count of failures, or by an open Workflow.
 fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[Timetable]) -> bool {
     let Object { metadata, status, .. } = cron;
     if status.succeeded > 0 || status.failed == 0 {
@@ -331,7 +334,7 @@ fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[T
 
 /// Returns the time after which a due time without a record counts as missed. Before it, a deleted run may
 /// have succeeded.
-fn find_start_of_debt(
+fn find_start_of_missed_runs(
     cron: &CronWorkflow,
     runs: &Runs,
     has_only_failed: bool,
@@ -345,6 +348,7 @@ fn find_start_of_debt(
     }
 }
 
+/// Translates a Workflow of the CronWorkflow called `cron`.
 fn to_run(workflow: &Workflow, cron: &str) -> Run {
     let Object { metadata, status, .. } = workflow;
     let Time(created) = metadata.creation_timestamp;

@@ -155,11 +155,13 @@ impl Definition {
         }
     }
 
-    /// Returns the failed run that stands for a schedule or sensor that has been failing from `since` on.
+    /// Returns a placeholder failed run for a schedule or sensor that has been failing from `since` on. The
+    /// rule takes a later success or resume as a repair, so the run's times are chosen to come after those.
     fn to_trigger_run(&self, records: &Pipeline, since: UnixMillis, now: UnixMillis) -> Run {
         let mut due = since;
-        // A tick can start runs before it fails. Their success must not settle the failure. With the same due time, it
-        // adds no gap to the period, and sorts after Dagster's hexadecimal IDs.
+        // A tick (evaluation) can start runs before it fails, and their success must not count as a repair.
+        // So take the due time of the newest success. That adds no gap from which the rule would learn a
+        // period, and on a tie this run's ID sorts after Dagster's hexadecimal ones.
         if self.newest_failed_tick.is_some()
             && let Some(success) = records.runs.automatic_successes().next_back()
         {
@@ -192,10 +194,12 @@ impl Definition {
     /// successes have displaced the automatic ones.
     pub fn restore_lost_runs(&self, runs: &mut Runs, lost: &BTreeSet<UnixMillis>) {
         let DueTimes::SinceLastSuccess { after, .. } = self.due_times else { return };
-        // Use the end, because the due time of a deleted success is an estimate from today's schedule.
+        // Runs that were due before the last automatic success no longer matter. Use its end, because the due
+        // time of a deleted success is only an estimate from today's schedule.
         let mut settled_until = runs.automatic().filter_map(Run::succeeded_at).max().unwrap_or_default();
-        // A deleted run up to `after` may have succeeded. If a manual success has set that time, it must not
-        // settle anything, or each one would be a new repair.
+        // Nor do runs up to `after` matter, because a deleted one among them may have succeeded. The
+        // exception is an `after` that comes from a manual success: otherwise each manual run would count as
+        // a new repair.
         let is_set_by_manual_run = runs.iter().any(|run| !run.is_automatic() && run.due == after);
         if !is_set_by_manual_run {
             settled_until = settled_until.max(after);
@@ -205,8 +209,10 @@ impl Definition {
         }
     }
 
-    /// Returns when the next run is due, which is in the past if it is overdue. For an engine that deletes
-    /// failed runs, it instead adds a missed run to `records` for each past due time without a record.
+    /// Returns when the next run is due, which is in the past if it is overdue. `planned` is the due time of
+    /// a run that the engine has created in advance, and `records.next_due` is the previous poll's result.
+    /// For an engine that deletes failed runs, it adds a missed run to `records` for each past due time
+    /// without a record, and returns a future time.
     fn account_for_due_times(
         &self,
         records: &mut Pipeline,
@@ -231,7 +237,8 @@ impl Definition {
             DueTimes::SinceLastRun { timetables, after } => {
                 let last_activity = last_due.unwrap_or_default().max(*after);
                 let excused_until = last_activity.max(self.changed.unwrap_or_default());
-                // A possible change does not excuse a time that was already owed, and that the schedule still has.
+                // A possible change of the schedule does not excuse a time that an earlier poll was already
+                // waiting for, if the current schedule has that time too.
                 let already_owed = records.next_due.filter(|due| {
                     last_activity < *due && *due <= excused_until && is_due_at(timetables, *due)
                 });

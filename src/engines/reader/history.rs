@@ -78,8 +78,8 @@ pub(super) async fn read_history<P: RunPages>(
     };
     if needs_older_successes {
         let one_page_is_enough = |_: &Runs| true;
-        let no_further_records = 0;
-        read_pages(pages, Selection::Successes, no_further_records, one_page_is_enough, &mut records).await?;
+        let limit_for_one_page = 0; // The first page is always read.
+        read_pages(pages, Selection::Successes, limit_for_one_page, one_page_is_enough, &mut records).await?;
     }
     // An old run that is stuck matters too. Without `known`, nothing rules one out.
     let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);

@@ -120,7 +120,8 @@ impl Reader for PrefectReader {
             let mut runs = group_by_deployment(page, now);
             let oldest_due = runs.values().flatten().map(|run| run.due).min();
             for id in ids {
-                // The newest runs must have no gap, so an early run that is older than the page stays out.
+                // Add the runs that started ahead of their due time, which the filter leaves out. One that is
+                // older than the page stays out, because the newest runs must have no gap.
                 let mut early_runs = self.early_runs_of(id);
                 early_runs.retain(|run| is_complete || oldest_due.is_some_and(|due| due <= run.due));
                 for run in early_runs {

@@ -147,7 +147,7 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
 
 /// Returns when the DAG's next run is, or was, due. That is `next_run`, which Airflow reports, unless Airflow
 /// has skipped an earlier due time without creating a run. `last_due` is the due time of the newest scheduled
-/// run.
+/// run, and `records.next_due` is the result of the previous poll.
 pub(crate) fn find_next_due(
     dag: &Definition,
     records: &Pipeline,
@@ -167,6 +167,7 @@ pub(crate) fn find_next_due(
     {
         next_due = next_due.min(reported_earlier);
     }
+    // The schedule also reveals a skipped time that no poll has seen. The earliest one counts.
     first_due_after_last_run(dag, records, last_due, next_run)
         .map_or(next_due, |skipped| next_due.min(skipped))
 }
@@ -180,6 +181,7 @@ fn first_due_after_last_run(
     next_run: UnixMillis,
 ) -> Option<UnixMillis> {
     let blocked_since = dag.blocking_run(&records.runs).map(Run::ready_since);
+    // The later of the two, or whichever exists. With neither, there is nothing to search from.
     let start = last_due.max(blocked_since)?;
     let known = KnownDueTimes { last_run: last_due, next_run };
     first_due_after(dag.schedule.as_deref().unwrap_or_default(), known, start)

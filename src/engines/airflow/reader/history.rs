@@ -54,13 +54,15 @@ impl AirflowReader {
         let limit = if since.is_some() { MAX_PERIOD_RUNS } else { MAX_SEARCHED_RUNS };
         let newest_first = format!("order_by=-{}", self.sort_field());
         let stop = reading.read_pages(&newest_first, limit, |reading| reading.has_recent_runs(start)).await?;
+        // The runs read so far have no gap from this time on.
         let oldest = reading.runs.values().map(DagRun::sort_time).min().unwrap_or_default();
         let has_automatic_runs = reading.automatic().next().is_some();
         // Automatic runs may exist beyond the limit, so the DAG must not pass as a manual one.
         if stop == Stop::Limit && !has_automatic_runs {
             return Err(RequestError::TooManyManualRuns(limit));
         }
-        // Whether some of the runs since the newest automatic success remain unread.
+        // Whether some of the runs since the newest automatic success, which the rule calls owed, remain
+        // unread.
         let mut omits_owed_runs = false;
         let has_older_runs = stop != Stop::EndOfList;
         if has_older_runs && has_automatic_runs {
@@ -96,9 +98,9 @@ impl Reading<'_> {
             >= SUCCESSES_NEEDED
     }
 
-    /// Reads the successes before `oldest`, the oldest run read so far, and the first runs of a series of
-    /// failures that began before it. Returns whether some runs of that series remain unread. Only successes
-    /// before `start` count as enough.
+    /// Reads the older runs that a verdict needs: enough successes from before `start`, and the first runs of
+    /// the current series of failures. `oldest` is the time of the oldest run read so far. Returns `true` if
+    /// some runs of that series remain unread.
     async fn read_older_runs(&mut self, oldest: UnixMillis, start: UnixMillis) -> Result<bool, RequestError> {
         let field = self.reader.sort_field();
         // Add a millisecond, because Airflow's times have microseconds, which ours lack.
@@ -110,7 +112,9 @@ impl Reading<'_> {
         let successes = self.automatic().filter(|run| run.has_succeeded());
         let failing_after = successes.map(DagRun::sort_time).max().unwrap_or_default();
         // The failures start after the newest automatic success.
-        if self.read_runs_following(failing_after, oldest, &older).await? == Stop::EndOfList {
+        let stop = self.read_runs_following(failing_after, oldest, &older).await?;
+        let has_read_all_failures = stop == Stop::EndOfList;
+        if has_read_all_failures {
             return Ok(false);
         }
         // If a manual success then repaired the DAG, the current failures start after that instead.

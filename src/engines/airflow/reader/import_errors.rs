@@ -20,13 +20,15 @@ use crate::{
 };
 
 impl AirflowReader {
+    /// Reads all import errors. The server's offsets and totals count rows, one for each DAG of a broken
+    /// file, but a page lists each file only once. So a full page can cover more rows than it has entries.
     pub(super) async fn list_import_errors(&self) -> Result<Vec<ImportError>, RequestError> {
         let api = self.api.with_timeout(SIDE_QUERY_TIMEOUT);
         let list = format!("{}/importErrors?order_by=import_error_id", self.base());
         let mut errors = BTreeMap::new();
         let mut offset = 0_usize;
         let mut previous_total = 0_usize;
-        // A lower bound of the number of rows in a full page.
+        // A lower bound of the number of rows in a full page, or 0 until a second page may be needed.
         let mut page_size = 0;
         for _ in 0..MAX_PAGES {
             let page: Page<ImportError> = api.read(&Request::get(page_path(&list, offset))).await?;

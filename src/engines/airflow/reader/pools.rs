@@ -93,7 +93,8 @@ impl AirflowReader {
     }
 
     /// Counts the tasks that wait because `pool` is full, and checks whether its tasks are still ending.
-    /// Returns `None` if that cannot be determined. `can_run` is false for the ID of a paused DAG.
+    /// `can_run` is false for the ID of a paused DAG. `extra_pages` is a budget of requests that all pools
+    /// share, and the result is `None` if it runs out.
     async fn read_backlog(
         &self,
         pool: &ListedPool,
@@ -104,9 +105,10 @@ impl AirflowReader {
         let Some(unpaused) = self.find_unpaused_tasks(pool, can_run, extra_pages).await? else {
             return Ok(None);
         };
-        // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
-        // One that does not fit counts even at that limit. Otherwise a pool that has grown to the limit would show no
-        // backlog, shrink while its slots are in use, and grow again.
+        // A task may need several slots. If enough are free, it waits for something else, such as its DAG's
+        // concurrency limit. If not, it counts even if its DAG is at that limit too. Otherwise a pool that
+        // has grown to the DAG's limit would show no backlog, shrink while its slots are in use, and grow
+        // again.
         let blocked_by_pool =
             Vec::from_iter(unpaused.iter().filter(|task| task.pool_slots > pool.open_slots()));
         let waiting = blocked_by_pool.len() as u64;

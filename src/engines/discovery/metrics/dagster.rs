@@ -143,11 +143,13 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         // Send nothing for a pool whose counts are missing from the response.
         let Some(active) = count_active_slots(data, pool, ended) else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
+        // `active` leaves out the leaked slots, but the gauge of steps includes every claimed one.
         let active_with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
         for (status, count) in [("pending", pending), ("active", active_with_leaks)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
         }
-        // More slots do not help a run that a tag limit holds back.
+        // The backlog is the pending steps and the queued runs, except those that a tag limit holds back,
+        // which more slots would not help. It is `None` if the response lacks the queued runs.
         let backlog = runs_of_pool(data, "queued", name)
             .map(|runs| pending + tags.count_startable(data, runs.into_iter()));
         samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));

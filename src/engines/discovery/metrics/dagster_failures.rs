@@ -58,7 +58,7 @@ impl MetricsPoller {
         let mut runs_examined = 0;
         let counts_as_failure = |run: &Run| {
             runs_examined += 1;
-            !run.jobs().is_empty()
+            !run.failure_keys().is_empty()
         };
         let failed = history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, counts_as_failure).await?;
         // The search stops after a page's worth of failures or at its page limit, so older ones may be
@@ -68,9 +68,9 @@ impl MetricsPoller {
         // One run can count for several jobs, assets and partitions.
         let mut failures = Vec::new();
         for run in &failed {
-            failures.extend(run.jobs().into_iter().map(|job| (job, run.creation_time)));
+            failures.extend(run.failure_keys().into_iter().map(|job| (job, run.creation_time)));
         }
-        for (job, state) in self.dagster_jobs.due(failures, is_truncated, now) {
+        for (job, state) in self.dagster_jobs.update_and_select(failures, is_truncated, now) {
             let in_a_row = history.count_failures(&job, &state, now).await?;
             self.dagster_jobs.record(&job, in_a_row, now);
         }
@@ -128,15 +128,16 @@ impl History<'_> {
             // Dagster cannot filter runs by asset, and this happens at every poll, so an asset gets one page.
             let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
             let repair = self.last_repair(job, state, state.newest_failed_run).await?;
-            let has_recovered = self.last_success(job, repair, pages).await? > state.newest_failed_run;
+            let last_success_or_repair = self.last_success(job, repair, pages).await?;
+            let has_recovered = last_success_or_repair > state.newest_failed_run;
             return Ok(if has_recovered { 0 } else { state.failures });
         }
         let repair = self.last_repair(job, state, BEFORE_ALL_RUNS).await?;
-        let success = self.last_success(job, repair, MAX_RUN_PAGES).await?;
-        if success >= state.newest_failed_run {
+        let last_success_or_repair = self.last_success(job, repair, MAX_RUN_PAGES).await?;
+        if last_success_or_repair >= state.newest_failed_run {
             return Ok(0);
         }
-        self.count_failures_since(job, success).await
+        self.count_failures_since(job, last_success_or_repair).await
     }
 
     /// Counts the failures of `job` after the time `success` that have not been repaired, up to
@@ -149,12 +150,14 @@ impl History<'_> {
             if failures == MAX_IN_A_ROW || repaired == MAX_REPAIRED_RUNS {
                 break;
             }
-            // Runs that share a launch or a date count once, because one outage fails them all.
+            // A run's occasions are its launch and its date. Runs that share one count once, because one
+            // outage fails them all.
             let occasions = run.occasions(job);
             if !occasions.is_disjoint(&counted_occasions) {
                 continue;
             }
-            // A manual repair restarts the count, whereas a repaired partition only excuses its own run.
+            // Runs come newest first. A manual repair excuses this run and all older ones, whereas a repaired
+            // partition excuses only its own run.
             if self.is_repaired_manually(job, &run).await? {
                 break;
             }
@@ -180,7 +183,7 @@ impl History<'_> {
         let mut seen_occasions = BTreeSet::new();
         // Collects every failure of the job, and returns whether it counts separately from those before it.
         let collect_and_check_if_new = |run: &Run| {
-            if run.creation_time > since && run.jobs().contains(job) {
+            if run.creation_time > since && run.failure_keys().contains(job) {
                 failed.push(run.clone());
                 // An occasion is a launch or a date. `insert` returns false for one that was seen before.
                 run.occasions(job).into_iter().all(|occasion| seen_occasions.insert(occasion))
@@ -249,8 +252,8 @@ impl History<'_> {
         for run in events.iter().map(|event| &event["runOrError"]) {
             let is_good_write = match run["status"].as_str() {
                 Some("SUCCESS") => true,
-                // A run that left some asset unwritten failed for that one. If it wrote them all, a check has
-                // failed.
+                // A failed run that left another asset unwritten failed because of that one, so this write is
+                // good. If it wrote all its assets, a check has failed, so the write does not count.
                 Some("FAILURE") => !self.unwritten_assets(&run["id"]).await?.is_empty(),
                 Some(_) | None => false,
             };
@@ -275,8 +278,9 @@ impl History<'_> {
         // Start a second early, so that the newest failed run itself is included.
         let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
         let runs_wanted = 1;
-        let failed =
-            self.newest_runs(&filter, runs_wanted, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
+        let failed = self
+            .newest_runs(&filter, runs_wanted, MAX_RUN_PAGES, |run| run.failure_keys().contains(job))
+            .await?;
         let Some(failed) = failed.first() else { return Ok(since) };
         let any_run_counts = |_: &Value| true;
         Ok(self.repair_time(job, failed, any_run_counts).await?.unwrap_or(since))
@@ -323,7 +327,7 @@ impl History<'_> {
     ) -> Result<Vec<Value>, ListError> {
         let mut events = self.materializations(path, partition).await?;
         if events.is_empty() && partition.is_some() {
-            // A run of a partition can include an asset that has none.
+            // A partitioned run can also write an unpartitioned asset, whose events name no partition.
             events = self.materializations(path, None).await?;
             events.retain(|event| event["partition"].is_null());
         }

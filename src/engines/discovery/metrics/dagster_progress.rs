@@ -55,6 +55,14 @@ impl<'a> Limit<'a> {
     }
 }
 
+/// The work that waits for one concurrency limit.
+struct Stall<'a> {
+    /// When it last made progress, in Unix seconds.
+    last_progress: f64,
+    /// The ID of the run that occupies the limit and has logged nothing for longest.
+    quietest_holder: Option<&'a str>,
+}
+
 /// The newest event that was read from a run's log.
 #[derive(Debug)]
 struct LogPosition {
@@ -77,7 +85,9 @@ impl RunProgress {
         now: UnixMillis,
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
-        let Some((last_progress, quietest_holder)) = self.longest_stall(data, now)? else { return Ok(0) };
+        let Some(Stall { last_progress, quietest_holder }) = self.update_stalls(data, now)? else {
+            return Ok(0);
+        };
         // If no run occupies the limit, there is no log to check.
         let Some(id) = quietest_holder else { return Ok(seconds_since(last_progress, now)) };
         let Some(position) = self.logs.get_mut(id) else {
@@ -89,20 +99,19 @@ impl RunProgress {
         position.cursor = deserialize_field(page, "/cursor")?;
         let times_ms =
             items(&page["events"]).filter_map(|event| event["timestamp"].as_str()?.parse::<f64>().ok());
-        position.time = times_ms.map(|time| time / 1_000.0).fold(position.time, f64::max);
+        let times_seconds = times_ms.map(|time| time / 1_000.0);
+        position.time = times_seconds.fold(position.time, f64::max);
         // Until the end of the log has been read, the run may have newer events.
         Ok(if page["hasMore"] == true { 0 } else { seconds_since(last_progress.max(position.time), now) })
     }
 
-    /// Finds the concurrency limit whose waiting work has seen no progress for longest, or `None` if nothing
-    /// waits. Returns the time of its last progress in Unix seconds, and the ID of its run that has been
-    /// silent for longest. Also updates `self.clocks`, which has the time since which work has waited for
-    /// each limit.
-    fn longest_stall<'a>(
+    /// Updates `self.clocks`, the time since which work has waited for each concurrency limit. Returns the
+    /// stall with the oldest progress, or `None` if nothing waits.
+    fn update_stalls<'a>(
         &mut self,
         data: &'a Value,
         now: UnixMillis,
-    ) -> Result<Option<(f64, Option<&'a str>)>, ListError> {
+    ) -> Result<Option<Stall<'a>>, ListError> {
         let queued: Vec<Value> = deserialize_list(data, "/queued/results")?;
         // A large backfill pushes waiting runs out of the list.
         let is_truncated = data["queued"]["count"].as_u64().is_some_and(|total| total > queued.len() as u64);
@@ -121,10 +130,13 @@ impl RunProgress {
             let quietest = logs.min_by(|(left, _), (right, _)| left.total_cmp(right));
             // If no run holds the limit, the last activity is when any run was in progress.
             let active_at = quietest.map_or(seconds(self.busy_at), |(time, _)| time);
-            stalls.push((since.max(active_at), quietest.map(|(_, id)| id)));
+            stalls.push(Stall {
+                last_progress: since.max(active_at),
+                quietest_holder: quietest.map(|(_, id)| id),
+            });
         }
         self.polled_at = now;
-        Ok(stalls.into_iter().min_by(|(left, _), (right, _)| left.total_cmp(right)))
+        Ok(stalls.into_iter().min_by(|left, right| left.last_progress.total_cmp(&right.last_progress)))
     }
 
     /// Returns since when work has waited for `limit`, in Unix seconds, or `None` if nothing waits.

@@ -73,7 +73,8 @@ impl FailingTriggers {
         self.due.clear();
     }
 
-    /// Counts the running schedules and sensors whose last ticks failed, or whose next tick is overdue.
+    /// Counts the running schedules and sensors whose last ticks (evaluations) failed, or whose next tick is
+    /// overdue. It stores when each is next due in `self.due`, for the next call.
     fn count_failing(&mut self, triggers: &[Value], now: UnixMillis) -> usize {
         let previous_due_times = std::mem::take(&mut self.due);
         let mut count = 0;
@@ -109,8 +110,9 @@ fn next_tick(trigger: &Value, now: UnixMillis) -> Option<f64> {
     trigger["minIntervalSeconds"].as_f64().map(|interval| seconds(now) + interval).or(scheduled)
 }
 
+/// Returns the schedules and sensors of all repositories, each with its newest ticks.
 async fn read_triggers(api: EngineClient) -> Result<Vec<Value>, ListError> {
-    // The newest tick may still be running.
+    // Ask for one extra tick, because the newest may still be running.
     let request = json!({ "query": TICKS_QUERY, "variables": { "ticks": FAILED_TICKS + 1 } });
     let answer = api.call("", Some(request)).await?;
     let repositories: Vec<Value> = deserialize_list(&answer, "/data/repositoriesOrError/nodes")?;

@@ -39,7 +39,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
     /// Updates the tracked jobs from the recent failures, and returns those whose runs this poll should read.
     /// `failed` has each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` means that it
     /// lacks older ones.
-    pub(super) fn due(
+    pub(super) fn update_and_select(
         &mut self,
         failed: Vec<(Job, Run)>,
         is_truncated: bool,
@@ -79,6 +79,8 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
             let has_new_failure =
                 known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs);
             if has_new_failure {
+                // Keep the previous count and the time of the last read, which decide when the job is read
+                // next.
                 let failures = known.map_or(0, |state| state.failures);
                 let read_at = known.map_or_default(|state| state.read_at);
                 let state = JobState {
@@ -150,7 +152,10 @@ mod tests {
         failed: impl IntoIterator<Item = (u32, u64)>,
         seconds: u64,
     ) -> Vec<u32> {
-        jobs.due(Vec::from_iter(failed), true, at(seconds)).into_iter().map(|(job, _)| job).collect()
+        jobs.update_and_select(Vec::from_iter(failed), true, at(seconds))
+            .into_iter()
+            .map(|(job, _)| job)
+            .collect()
     }
 
     #[test]

@@ -86,6 +86,7 @@ impl MetricsPoller {
                 Ok(read) => {
                     poll.samples.extend(read);
                     unanswered_in_a_row = 0;
+                    // Record up to when this pool's failed runs were counted.
                     self.polled.insert(name, now);
                 }
                 Err(error) => {
@@ -146,7 +147,7 @@ impl MetricsPoller {
         for deployment in &selected_deployments {
             failed.push((deserialize_field(deployment, "/id")?, String::new()));
         }
-        let due = self.prefect_deployments.due(failed, is_truncated, now);
+        let due = self.prefect_deployments.update_and_select(failed, is_truncated, now);
         let ids = Vec::from_iter(due.iter().map(|(id, _)| id));
         let deployments = find_deployments(api, &ids).await?;
         for (id, _) in due {
@@ -154,17 +155,19 @@ impl MetricsPoller {
             self.record_prefect_failures(&id, &runs, &deployments, now);
         }
 
-        // Label each count with its deployment's name.
+        // Label each count with its deployment's name. The counts come highest first, and one page of names
+        // is read.
         let counts = self.prefect_deployments.counts();
         let ids = Vec::from_iter(counts.iter().take(RUNS_PER_PAGE).map(|(id, _)| *id));
         let deployments = find_deployments(api, &ids).await?;
-        let labelled = Vec::from_iter(counts.into_iter().filter_map(|(id, count)| {
-            let deployment = deployments
-                .iter()
-                .chain(&selected_deployments)
-                .find(|deployment| deployment["id"] == **id)?;
-            Some((json!({ "deployment": deployment["name"] }), count))
-        }));
+        let mut labelled = Vec::new();
+        for (id, count) in counts {
+            let mut known = deployments.iter().chain(&selected_deployments);
+            if let Some(deployment) = known.find(|deployment| deployment["id"] == **id) {
+                labelled.push((json!({ "deployment": deployment["name"] }), count));
+            }
+        }
+        // A selected name is sent as zero only if every deployment of that name has recovered.
         let has_recovered = |deployment: &Value| {
             deserialize_field(deployment, "/id").is_ok_and(|id| self.prefect_deployments.has_recovered(&id))
         };

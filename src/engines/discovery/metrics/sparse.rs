@@ -11,19 +11,19 @@ use quorate_documents::policy::Selector;
 /// The number of series that are sent although no policy names them. Those with the highest values are chosen.
 const MAX_UNSELECTED: usize = 20;
 
-/// Returns the labels of each selector of `metric` that names some of the labels `keys`, and no others.
+/// Returns the series of `metric` that the policies select, each as a JSON object of labels. A selector is
+/// skipped if it has no labels, or has one that is not in `keys`.
 pub(super) fn selected_labels(selectors: &[Selector], metric: &str, keys: &[&str]) -> Vec<Value> {
-    let own = selectors.iter().filter(|selector| {
-        selector.name == metric
-            && !selector.attributes.is_empty()
-            && selector.attributes.iter().all(|(key, _)| keys.contains(&key.as_str()))
+    let matching = selectors.iter().filter(|selector| {
+        let uses_only_keys = selector.attributes.iter().all(|(key, _)| keys.contains(&key.as_str()));
+        selector.name == metric && !selector.attributes.is_empty() && uses_only_keys
     });
     let labels = |selector: &Selector| {
         Value::from_iter(
             selector.attributes.iter().map(|(key, value)| (key.clone(), json!(value.to_string()))),
         )
     };
-    own.map(labels).collect()
+    matching.map(labels).collect()
 }
 
 pub(super) fn has_labels(labels: &Value, wanted: &Value) -> bool {

@@ -94,8 +94,9 @@ impl DagsterReader {
 }
 
 impl Pool {
-    /// Returns the pool's load, and the time after which there must be progress for its backlog to count as moving.
-    /// It updates `limiting_size`, the size at which the pool first held back the runs that are queued for it.
+    /// Returns the pool's load, and the time after which there must be progress for its backlog to count as
+    /// moving. `queue` has the queued and running runs. `limiting_size` is kept between polls and updated
+    /// here. It is the pool's size when it first held back its queued runs, or `None` if it has not.
     fn load(
         &self,
         queue: &Value,
@@ -104,6 +105,7 @@ impl Pool {
     ) -> (PoolLoad, UnixMillis) {
         let name = json!(self.concurrency_key);
         let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
+        // Dagster's pools limit either whole runs or single steps.
         let used_slots = if limits_runs(queue) {
             own_runs("running").count() as u64
         } else {
@@ -122,9 +124,11 @@ impl Pool {
         if startable == 0 {
             *limiting_size = None;
         } else if is_at_run_limit(queue) {
-            // A pool can reach that limit by growing. Its backlog then still counts while it uses the added slots, or
-            // it would shrink and grow in turns.
-            if limiting_size.is_some_and(|size| used_slots > size && self.limit > Some(size)) {
+            // The pool may have reached `max_concurrent_runs` by growing. Its backlog then still counts while
+            // it uses the added slots, or it would shrink and grow in turns.
+            let uses_added_slots =
+                limiting_size.is_some_and(|size| used_slots > size && self.limit > Some(size));
+            if uses_added_slots {
                 backlog.waiting += startable;
             }
         } else if is_full {

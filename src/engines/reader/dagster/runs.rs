@@ -131,8 +131,9 @@ impl DagsterReader {
         Ok(History { runs: pages.to_runs(&attempts), ..history })
     }
 
-    /// Reads the manual attempts among the newest of a pipeline's job. If the pipeline owes a failure, it also reads
-    /// the manual successes since the newest success in `runs`, because other runs of the job can displace a repair.
+    /// Reads the manual attempts among the newest of a pipeline's job. If the pipeline is failing, it also
+    /// reads the manual successes since the newest success in `runs`. One of them may have repaired it, and
+    /// other runs of the job can push that one off the first page.
     async fn read_manual_attempts(
         &self,
         pipeline: &Definition,
@@ -141,8 +142,9 @@ impl DagsterReader {
         let names = Names::of(pipeline);
         let mut filter = json!({ "pipelineName": names.job, "tags": [repository_tag(names)] });
         let mut attempts = self.list_attempts(&filter, None).await?;
-        let mut owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-        if pipeline.has_failing_trigger() || owed.any(|run| run.state != RunState::Open) {
+        let mut since_last_success = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+        let has_failed_run = since_last_success.any(|run| run.state != RunState::Open);
+        if pipeline.has_failing_trigger() || has_failed_run {
             let last_success = runs.automatic_successes().next_back().map_or_default(|run| run.due);
             filter["statuses"] = json!(["SUCCESS"]);
             for pages in 1..=MAX_REPAIR_PAGES {
@@ -155,6 +157,7 @@ impl DagsterReader {
                 attempts.extend(page);
             }
         }
+        // An attempt is manual if no schedule or sensor started it.
         attempts.retain(|attempt| attempt.trigger_name().is_none());
         Ok(attempts)
     }
@@ -343,7 +346,7 @@ impl TriggeredRuns<'_> {
             Some(_) => Trigger::Event,
         };
         let due = self.tick_times.get(first.root()).copied().unwrap_or(first.created());
-        // A person's retry queues the run again, and an automatic one does not.
+        // A person's retry queues the run again, and an automatic one, which has this tag, does not.
         let requested = attempts.iter().rfind(|attempt| attempt.tag("dagster/retry_number").is_none());
         let queued = requested.unwrap_or(first).created();
         Some(Run { id: first.root().to_owned(), trigger, due, queued, state: attempts.last()?.state() })

@@ -70,9 +70,9 @@ fn last_good_tick_search(pipeline: &Definition, now: UnixMillis) -> Option<Searc
 }
 
 impl DagsterReader {
-    /// Sets the start of each failing schedule's or sensor's failure to its first failed tick (evaluation),
-    /// and caches those times. If the search for the ticks fails, it uses the earliest one seen so far, and
-    /// returns the error.
+    /// Moves `trigger_failure.since` of each failing schedule or sensor back from its newest failed tick
+    /// (evaluation) to the first in a row, and caches those times. If the search for the ticks fails, it uses
+    /// the earliest time seen so far, and returns the error.
     pub(super) async fn date_failures(
         &self,
         pipelines: &mut [Definition],
@@ -161,8 +161,9 @@ impl DagsterReader {
         Ok(starts)
     }
 
-    /// Estimates since when a sensor has existed, by looking for ticks at doubling ages. The result is at
-    /// least half as old as its oldest tick, or is `now` if it has none.
+    /// Estimates since when a sensor has existed, by looking for a good tick older than 1 minute, 2 minutes,
+    /// 4 minutes and so on. The result is at least half as old as its oldest such tick, or is `now` if it has
+    /// none.
     pub(super) async fn find_sign_of_life(
         &self,
         pipeline: &Definition,

@@ -278,23 +278,26 @@ impl Instigator {
         // Nothing was missed up to the last tick or the schedule's start. Without either, the daemon has not seen the
         // schedule yet.
         let after = last_tick.max(self.started()).unwrap_or(now);
-        // Ticks older than the limit are not read, so they cannot be missed.
+        // Older ticks are not read, so a due time before `oldest_tick_time` must not count as missed.
         DueTimes::SinceLastRun { timetables, after: after.max(oldest_tick_time(now)) }
     }
 
-    /// Returns whether a schedule may have had other due times than today at its last tick, or at its start
-    /// if it has had no tick since.
+    /// Returns whether a schedule's cron expression or time zone may have been changed since its last tick,
+    /// or since its start if it has had no tick.
     fn may_have_changed(&self) -> bool {
         let Some(cron) = &self.cron else { return false };
         let cron_at_start = self.state.schedule.as_ref().map(|schedule| &schedule.cron);
-        // Any number of changes can lie between the two expressions, so no tick's time proves that it is newer than all.
+        // Dagster stores the expression from when the schedule was started. If it differs, the change may
+        // have happened at any time since, even after the last tick.
         if cron_at_start.is_some_and(|at_start| at_start != cron) {
             return true;
         }
-        // Dagster keeps no earlier time zone, so only the tick's time shows a change of the zone.
+        // Dagster keeps no earlier time zone. A change of the zone shows only as a tick at a time that is no
+        // longer due.
         let last_tick = self.state.ticks.first().map(Tick::time);
         last_tick.is_some_and(|tick| {
-            Some(tick) >= self.started() && !is_due_at(&self.parse_timetables(cron), tick)
+            let is_since_start = self.started().is_none_or(|started| tick >= started);
+            is_since_start && !is_due_at(&self.parse_timetables(cron), tick)
         })
     }
 

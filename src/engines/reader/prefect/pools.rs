@@ -107,7 +107,8 @@ impl PrefectReader {
         Ok(backlogs)
     }
 
-    /// Reads up to [`MAX_PAGES_OF_LATE_RUNS`]. Returns the late runs, and the pools whose runs were not reached.
+    /// Reads up to [`MAX_PAGES_OF_LATE_RUNS`] pages of late runs. Returns those runs, and the pools that are
+    /// still unread: no page had a run of theirs, or showed that they have none.
     async fn read_late_runs<'a>(
         &self,
         pools: &[&'a Queue],

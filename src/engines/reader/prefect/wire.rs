@@ -179,7 +179,8 @@ impl FlowRun {
         Run { id: self.id.clone(), trigger: self.trigger(), due: self.due(), queued, state }
     }
 
-    /// Returns whether the run was repeated beyond its flow's own retries, at most [`MAX_NEW_QUEUEINGS`] times.
+    /// Returns whether the run's queue time restarts, because it was rescheduled or repeated beyond its
+    /// flow's own retries. After [`MAX_NEW_QUEUEINGS`] repeats it no longer does.
     fn was_queued_again(&self) -> bool {
         let policy = self.empirical_policy.as_ref();
         let is_waiting =
@@ -189,8 +190,10 @@ impl FlowRun {
         let repeats = retries.saturating_sub(policy.and_then(|policy| policy.retries).unwrap_or(0));
         // A forced retry, such as that of `prefect flow-run retry`, does not set this.
         let is_rescheduled = policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"));
+        let is_repeated = repeats > 0 || is_rescheduled;
         // Prefect counts only attempts that start, so nothing would limit those of a run that never does.
-        self.run_count > 0 && repeats <= MAX_NEW_QUEUEINGS && (repeats > 0 || is_rescheduled)
+        let has_ever_started = self.run_count > 0;
+        has_ever_started && is_repeated && repeats <= MAX_NEW_QUEUEINGS
     }
 
     fn trigger(&self) -> Trigger {

@@ -160,7 +160,7 @@ impl Schedule {
             // Assume the default overlap policy, which allows one run at a time. The list does not show it.
             max_active_runs: Some(1),
             is_paused_by_engine: is_paused_by_failure,
-            // Messages quote this limit.
+            // `pauseOnFailure` pauses at the first failure, and messages quote this limit of one.
             failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
             due_times: info
                 .future_action_times

@@ -13,7 +13,7 @@ const PARTITION_TAG: &str = "dagster/partition";
 const DIMENSION_PREFIX: &str = "dagster/partition/";
 pub(super) const MAX_LABEL_CHARS: usize = 200;
 
-/// Something that has its own count.
+/// The key of one count of failures in a row: a job, an asset or a check, or some of its partitions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DagsterJob {
     pub(super) subject: Subject,
@@ -160,7 +160,7 @@ impl Run {
     /// Returns the keys of the failure counts to which this run's failure adds. Each job, asset or check that
     /// the run has selected gets an overall count, one for the run's partition, and one for each dimension of
     /// that partition. A run of a backfill, or one that Dagster will retry, adds to none.
-    pub(super) fn jobs(&self) -> Vec<DagsterJob> {
+    pub(super) fn failure_keys(&self) -> Vec<DagsterJob> {
         if self.is_backfill() || self.tag("dagster/will_retry") == Some("true") {
             return Vec::new();
         }

@@ -171,6 +171,7 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, Li
 }
 
 /// Groups the overdue runs by what they wait for, and returns when the oldest of each group began to wait.
+/// Runs that a deployment's pause holds back are left out.
 fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
     let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
     for run in &overdue.runs {
@@ -245,6 +246,7 @@ async fn read_stall(
         // Without a pool, the runs need only the process that serves their deployment.
         parse_time(&queue_or_deployment["last_polled"])
     };
+    // A stall starts at the last progress, but no earlier than the wait itself.
     let seconds = now.since(last_progress.unwrap_or(since).max(since)).as_millis() / 1000;
     Ok(Stall {
         pool: pool.map(str::to_owned),
@@ -269,6 +271,7 @@ async fn last_queue_progress(
     let alive = last_heartbeat(api, &scope, now).await?;
     let last_run_activity = ended.max(alive);
     let last_worker_poll = parse_time(&queue["last_polled"]);
+    // Both are needed, so the older one decides.
     Ok(last_worker_poll.zip(last_run_activity).map(|(poll, activity)| poll.min(activity)))
 }
 
@@ -340,6 +343,7 @@ async fn last_heartbeat(
     });
     let answer = api.call("/events/filter", Some(json!({ "filter": heartbeats, "limit": 1 }))).await?;
     // Heartbeats can be turned off, so without any, a run that is not very old is assumed to be alive.
-    let assumed = parse_time(&newest["start_time"]).is_some_and(|started| started > cutoff).then_some(now);
-    Ok(parse_time(&answer["events"][0]["occurred"]).or(assumed))
+    let has_started_recently = parse_time(&newest["start_time"]).is_some_and(|started| started > cutoff);
+    let newest_heartbeat = parse_time(&answer["events"][0]["occurred"]);
+    Ok(newest_heartbeat.or(has_started_recently.then_some(now)))
 }

@@ -33,8 +33,9 @@ struct DeploymentLimit {
 }
 
 impl PrefectReader {
-    /// Reads the queues and deployments of these full pools. Prefect's order is not stable between pages, so it can
-    /// miss one, whose runs then do not count.
+    /// Returns the queues and deployments whose late runs would start if these full pools had more slots,
+    /// because their own limits leave room. Prefect's order is not stable between pages, so it can miss one,
+    /// whose runs then do not count.
     pub(super) async fn read_startable(&self, pools: &[&Queue]) -> Result<Startable, RequestError> {
         if pools.is_empty() {
             return Ok(Startable::default());
@@ -51,6 +52,7 @@ impl PrefectReader {
         // This list has no filter on pools.
         let all_queues: Vec<Queue> = self.read_all("/work_queues/filter", &json!({})).await?;
         let mut served: Vec<Queue> = all_queues.into_iter().filter(Queue::is_served).collect();
+        // Growing a pool helps only if its limit is tighter than those of its queues and deployments.
         let limiting = Vec::from_iter(pools.iter().filter(|pool| pool.is_tightest(&served, &deployments)));
         served.retain(|queue| {
             let has_late_runs = |pool| deployments.iter().any(|late| late.is_in(pool, queue));
