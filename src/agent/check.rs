@@ -119,7 +119,8 @@ fn check_selection(
     results: &mut Vec<CheckResult>,
 ) {
     let next = "compare the name with the targets that `quorate status --details` lists";
-    // Each selected target has had a `Binding` check, whose outcome is `Skipped` for another owner's target.
+    // Each target that the settings select has added a `Binding` result. A skipped one does not count,
+    // because that target is another owner's.
     let is_selected =
         |result: &CheckResult| result.check == CheckKind::Binding && result.outcome != CheckOutcome::Skipped;
     if !results.iter().any(is_selected) {

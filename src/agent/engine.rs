@@ -123,7 +123,8 @@ impl EngineLimiter {
         &self.name
     }
 
-    /// Acquires a permit. Waiters are served in FIFO order, except while the concurrency is reduced.
+    /// Waits until a request may be sent to the engine, and returns a permit to hold during it. Waiters are
+    /// served in FIFO order, except while the concurrency is reduced after an overload.
     pub(crate) async fn acquire_permit(&self, priority: Priority) -> EnginePermit {
         // A low-priority request needs a second permit, of which there are only half as many.
         let low_priority_permit = match priority {

@@ -150,7 +150,9 @@ impl HeadFollower {
         HeadPollRequest { shards, after: known_head_numbers, wait_seconds }
     }
 
-    /// Polls the replicas for new heads, and returns whether anything changed.
+    /// Polls the replicas for new heads, and stores those that are valid. It may instead switch to the next
+    /// epoch's root, widen the search to all shards, or halt the agent. Returns `true` if there is news, so
+    /// that the next poll can start at once.
     async fn poll_new_heads(&mut self) -> Result<bool, AgentError> {
         let context = Arc::clone(&self.context);
         let request = Arc::new(self.build_request());
@@ -190,7 +192,7 @@ impl HeadFollower {
             return Ok(true);
         }
         if context.replicas.is_key_refused(&round) {
-            // AGENT-13: the key is no longer bound, and another agent may serve the targets by now.
+            // The replicas refuse the key, so another agent may serve the targets by now (AGENT-13).
             self.forget_heads();
         }
         self.emit_round_events(&round).await?;
@@ -198,6 +200,7 @@ impl HeadFollower {
             context.halt_on_contradiction(*proof)?;
             return Ok(false);
         }
+        // A single-target agent has asked for a shard that does not list its target.
         if signals.is_wrong_guess && self.search_all_shards().await? {
             return Ok(true);
         }
@@ -354,6 +357,7 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
     }
     let have_targets_changed =
         stored_head(view, head.shard).is_none_or(|before| !listed_targets(before).eq(listed_targets(head)));
+    // A target can move here even if this head's list is unchanged, once its other shard has dropped it.
     let added: Vec<_> = listed_targets(head)
         .filter(|target| joins_shard(view, head, target))
         .map(|target| (target.clone(), head.shard))

@@ -156,6 +156,7 @@ impl AgentStatusHandle {
         for (name, (mut target_status, dependency)) in snapshot {
             // Each target has its own circuit breaker. They are merged into one status for each engine.
             if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
+                // An error that keeps the target from being served takes precedence over its engine's.
                 target_status.trouble = target_status.trouble.or_else(|| error_if_down(&dependency));
                 engines
                     .entry(dependency.name.clone())

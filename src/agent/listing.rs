@@ -159,6 +159,7 @@ impl ObjectReporter<'_> {
                 // No engine serves the pattern. Only warn: another agent may share the key, and an error from
                 // this one would replace its list.
                 None => {
+                    // Record the attempt, so that workers do not wait for a list that will never come.
                     context.own_lists.record(&pattern.names.target, None, context.stopwatch.elapsed());
                     self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await;
                 }
@@ -175,7 +176,7 @@ impl ObjectReporter<'_> {
         let Some(error) = error else { return };
         if earlier.as_ref() != Some(&error) {
             let message = format!("cannot list the objects of {pattern}: {error}");
-            // The other tasks end the agent if nobody reads its events.
+            // This fails only if nobody reads the events, and then the agent's other tasks end it.
             drop(self.context.emit(None, AgentEvent::Warning { message }).await);
         }
         self.errors.insert(pattern.to_owned(), error);

@@ -96,8 +96,9 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    /// Creates the replicas' endpoints for each kind of request. A breaker's `at_once` limits its concurrent
-    /// requests. Without `has_separate_breakers`, plans and receipts share the circuit breakers of heads.
+    /// Creates the replicas' endpoints for each kind of request, each with a circuit breaker, whose `at_once`
+    /// limits its concurrent requests. Without `has_separate_breakers`, plans and receipts share the breakers
+    /// of heads. Background requests, such as for rosters, always have their own.
     fn new(addresses: &[Arc<str>], has_separate_breakers: bool) -> Self {
         let limits = breaker_limits(addresses.len());
         let create = |at_once| {
@@ -499,8 +500,8 @@ impl AgentReplicaClient {
                     round.answered += 1;
                     round.accepted.push(head);
                 }
-                // This replica has answered the request of an earlier round, so ask it again before it
-                // counts.
+                // This replica has answered the request of an earlier round, which shows nothing about the
+                // heads that the agent has now. So ask it again before it counts.
                 Ok(HeadValidation::NoNews) if request.after != current_request.after => {
                     self.send_head_request(pending, &peer, current_request);
                 }

@@ -101,6 +101,7 @@ impl RosterTask<'_> {
         let without_digest = view.shards.iter().filter(|(_, shard_view)| {
             shard_view.head.as_ref().is_some_and(|head| head.document().roster.is_none())
         });
+        // A shard that was never fetched has `None`, which sorts first.
         without_digest.map(|(shard, _)| *shard).min_by_key(|shard| self.fetched.get(shard))
     }
 
@@ -199,7 +200,8 @@ impl DueRoster {
     /// it differs from the previous roster.
     fn store(&self, view: &mut AgentView, mut roster: ShardRoster, is_new: bool) -> bool {
         let Some(shard_view) = view.shards.get_mut(&self.shard) else { return false };
-        // A newer head may have arrived during the request.
+        // A newer head may have arrived during the request. The roster is current only if that head still
+        // lists the targets that the roster was checked against.
         let listed_now =
             shard_view.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
         roster.is_current = listed_now.eq(&self.targets);

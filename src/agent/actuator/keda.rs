@@ -183,6 +183,7 @@ struct SizeQuery {
     target: TargetId,
 }
 
+/// Answers KEDA's request for a target's size, and records that KEDA has fetched it.
 async fn serve_size(
     State(state_dir): State<Arc<Path>>,
     Query(query): Query<SizeQuery>,

@@ -20,7 +20,9 @@ const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_secs(1);
 /// The targets that the newest heads list, each with its shard and roster entry.
 pub(super) type ListedTargets = BTreeMap<TargetId, (Shard, RosterEntry)>;
 
-/// Returns the cluster's targets, or `None` if they cannot be verified. Extends `roots` to the current epoch.
+/// Returns the cluster's targets, or `None` if they cannot be verified. They come from each shard's head and
+/// its roster, which lists the targets' owners and agent keys. Extends `roots` to the current epoch, and adds
+/// the outcome of each check to `results`.
 pub(super) async fn fetch_targets(
     settings: &FleetSettings,
     roots: &mut Roots,

@@ -229,8 +229,8 @@ impl AgentFile {
 }
 
 impl TargetSelector {
-    /// Returns the index of the name pattern that matches `target`, and the text that each `{NAME}`
-    /// placeholder of that pattern captured.
+    /// Returns the index of the first name pattern that matches `target`, and the text that each `{NAME}`
+    /// placeholder of that pattern captured. Returns `None` if none matches, or an `except` pattern does.
     pub(crate) fn match_target(
         &self,
         target: &TargetId,

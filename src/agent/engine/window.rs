@@ -33,7 +33,8 @@ pub(super) struct WindowSlot {
 }
 
 impl WindowState {
-    /// Takes a slot if one is free for this priority, and returns whether it did.
+    /// Takes a slot for one request if one is free, and returns whether it did. `size` is the current limit
+    /// on concurrent requests, of which low-priority ones may use half, or at least one.
     fn try_enter(&mut self, is_low_priority: bool) -> bool {
         let size = self.size();
         let low_priority_quota = (size / 2).max(1);

@@ -166,9 +166,10 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let mut candidates = Vec::new();
         for target in view.target_shards.keys().filter(|target| !self.served.contains(*target)) {
             let Some(shard) = view.shard_of(target) else { continue };
-            // Before the first head, the saved roster is used, so that a worker can still roll back during an outage.
+            // Wait until the roster (the shard's owners and agent keys) matches the head. Before the first
+            // head, the saved roster is used, so that a worker can still roll back during an outage.
             if shard.head.is_some() && !shard.is_roster_confirmed() {
-                continue; // The roster (the shard's owners and agent keys) does not match the head yet.
+                continue;
             }
             let entry = shard.roster.entry(target);
             let no_labels = BTreeMap::new();

@@ -45,6 +45,7 @@ impl Comparison<'_> {
         is_selected: impl Fn(&TargetId, &BTreeMap<String, String>) -> bool,
     ) {
         let name = &self.pattern.names.target;
+        // `known` has every existing target, with the pattern that it is a member of, if any.
         let members = self.known.iter().filter(|(_, pattern)| pattern.as_ref() == Some(name));
         // Every member counts as missing until its object is found.
         let mut missing: BTreeSet<&TargetId> = members.map(|(id, _)| id).collect();
@@ -54,9 +55,11 @@ impl Comparison<'_> {
         let mut new = Vec::new();
         for (parts, found) in objects.iter().filter(|(_, found)| !is_excluded(**found)) {
             let id = object_target_id(base_of(name), parts);
-            // A member pool that has become unlimited cannot be scaled, so it stays missing and is reported as skipped.
+            let is_member = missing.contains(&id);
+            // A member pool that has become unlimited cannot be scaled, so it stays missing and is reported
+            // as skipped.
             let is_unlimited_member_pool =
-                self.pattern.objects.is_pool() && first_state(*found).is_err() && missing.contains(&id);
+                is_member && self.pattern.objects.is_pool() && first_state(*found).is_err();
             if !is_unlimited_member_pool {
                 // The object counts as found even if it is broken: a DAG that cannot be imported still needs
                 // its policies.

@@ -18,7 +18,7 @@ use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 
 impl AgentReplicaClient {
     /// Fetches a shard's roster, which lists its targets with their owners and agent keys (rule AGENT-11).
-    /// `digest` is the roster digest in the shard's head, if it has one.
+    /// `digest` is the roster digest in the shard's head. Heads before rules version 3 have none.
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let limits = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut responses =

@@ -37,6 +37,7 @@ impl AgentReplicaClient {
             let body = answer.as_ref().ok().filter(|answer| answer.status == StatusCode::OK);
             tally.record(body.and_then(|answer| serde_json::from_slice(&answer.body).ok()));
         }
+        // Let the remaining requests finish in the background.
         responses.detach();
         tally.result()
     }

@@ -114,7 +114,9 @@ impl<A: Actuator> TargetWorker<A> {
         self.read_back_and_finish(timing, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
     }
 
-    /// Classifies how a change was written. `error` is the error with which it failed, if any.
+    /// Returns how the change that was just attempted was written: atomically, in part, or in a way that can
+    /// end in any state. That decides whether an unexpected state is blamed on the agent or on someone else.
+    /// `error` is the error with which the change failed, if any.
     fn change_timing(&self, error: Option<&ActuatorError>) -> ChangeTiming {
         match error {
             // Only some of the tasks were retried.
@@ -191,7 +193,7 @@ impl<A: Actuator> TargetWorker<A> {
                     // change.
                     ChangeTiming::Atomic | ChangeTiming::Earlier => Refusal::Precondition,
                 };
-                // Equal states make the replicas record a manual change.
+                // A receipt with the same state before and after makes the replicas record a manual change.
                 self.finish_as_refused(plan, why, after, after).await
             }
             // An atomic rollback cannot have produced this state, so someone else did.

@@ -115,8 +115,8 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
-    /// Returns whether the target is a pattern's member that must not be changed, because the agent's own
-    /// list of the engine lacks it or is overdue.
+    /// Returns whether the target is a pattern's member that must not be changed. That is so if the agent's
+    /// latest listing of the engine's objects lacks it, or if the next listing is overdue.
     pub(super) fn is_unlisted(&self, are_heads_stale: bool) -> bool {
         let target = &self.trust.target;
         let view = self.rounds.borrow();

@@ -139,8 +139,8 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(());
         }
         self.emit(AgentEvent::Moved { seq: plan.document().seq, before: expected, state }).await?;
-        // FOLD-S2: from rules version 3, a receipt marks someone else's change by having equal states before
-        // and after. Only heads of those versions have a roster digest.
+        // From rules version 3, a receipt marks someone else's change by having equal states before and after
+        // (FOLD-S2). Only heads of those versions have a roster digest.
         let has_rules_3 = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
         let before = if has_rules_3 { state } else { expected };
         self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, state).await

@@ -91,7 +91,8 @@ impl<A: Actuator> TargetWorker<A> {
             Some(PremiseCheck::Unknown(_)) => {
                 self.refuse_plan(plan, Refusal::TargetFailed, Some(state)).await?;
             }
-            // An unreadable record of who paused the target must not keep it paused for good.
+            // An unreadable record of who paused the target must not keep it paused for good. So go ahead,
+            // after a fresh read of the target.
             Some(PremiseCheck::UnknownPauser(_)) => return Ok(Confirmation::ConfirmedSlowly),
             // A new head or a shutdown interrupted the check.
             None => {}

@@ -62,7 +62,7 @@ impl<A: Actuator> TargetWorker<A> {
                 Box::pin(self.send_receipts()).await?;
             }
         }
-        // Persist a stop that the follower has just accepted, so that it survives a restart.
+        // Persist an operator's stop from a head that has just arrived, so that it survives a restart.
         self.copy_latest_roots_and_head().await?;
         if let Some(proof) = self.context.equivocation_proof() {
             Box::pin(self.stop_on_contradiction(&proof)).await?;
@@ -173,8 +173,8 @@ impl<A: Actuator> TargetWorker<A> {
         is_held && are_heads_stale && !has_new_head
     }
 
-    /// Copies the agent's latest accepted roots and head into this target's worker. Returns whether that head
-    /// is newer than the one that the worker had.
+    /// Copies the agent's latest accepted roots, head and `stale_after` into this target's worker, and saves
+    /// them where necessary. Returns whether that head is newer than the one that the worker had.
     async fn copy_latest_roots_and_head(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
@@ -195,15 +195,16 @@ impl<A: Actuator> TargetWorker<A> {
 
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let is_newer_head = self.state.store_shared_head_if_newer(&mark);
-        // In a fleet agent, the follower saves the head instead.
+        // In a fleet agent, the task that polls for heads saves them instead.
         if is_newer_head && self.context.scope == AgentScope::One {
             self.save().await?;
             // A new head shows that the cluster is up, and one target's receipts add little load, so reset
             // the backoff.
             self.receipt_backoff = Backoff::default();
         }
-        // AGENT-2: never act on a head older than the saved one. A state file moved here from a single-target
-        // agent may have a newer head than the follower.
+        // Never act on a head older than the saved one (AGENT-2), so use this head only if it is the saved
+        // one. A state file moved here from a single-target agent may have a newer head than the task that
+        // polls for heads.
         self.head = head.filter(|head| self.state.head().is_some_and(|own| own.digest == head.digest()));
         self.trust.shard = mark.shard;
         self.freshness = freshness;
@@ -216,21 +217,20 @@ impl<A: Actuator> TargetWorker<A> {
         // Other targets can use the engine while this one waits for the replicas.
         self.permit = None;
         let roots = &self.trust.roots;
-        let fetching = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, |envelope| {
-            Certified::<Plan>::verify_with_any_committee(envelope, roots.committees())
-                .map(|_| envelope.to_vec())
-                .map_err(|error| {
-                    ResponseFault::new(
-                        ResponseFaultKind::from_certificate_error(&error),
-                        format_args!("plan: {error}"),
-                    )
-                })
-        });
+        let verify = |envelope: &[u8]| {
+            let verified = Certified::<Plan>::verify_with_any_committee(envelope, roots.committees());
+            verified.map(|_| envelope.to_vec()).map_err(|error| {
+                let kind = ResponseFaultKind::from_certificate_error(&error);
+                ResponseFault::new(kind, format_args!("plan: {error}"))
+            })
+        };
+        let fetching = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, verify);
         let mut fetched = tokio::select! {
             () = self.context.wait_for_halt(AgentHaltState::is_halted) => return Ok(None),
             fetched = fetching => fetched,
         };
-        self.state.count_refused_documents(self.context.emit_faults(&fetched).await?);
+        let malicious_responses = self.context.emit_faults(&fetched).await?;
+        self.state.count_refused_documents(malicious_responses);
         if fetched.accepted.is_empty() {
             let at = self.fetch_backoff.record_failure();
             self.schedule_retry(at);

@@ -46,7 +46,9 @@ struct TaskTry {
     scheduled_when: Option<Time>,
 }
 
-/// Returns the IDs of the runs that a plan still has to rerun, oldest first.
+/// Returns the IDs of the runs that a plan still has to rerun, oldest first. Airflow reruns a run when it is
+/// "cleared". `max_runs` limits the whole plan, including its earlier attempts. A run that was cleared before
+/// this plan is skipped, so that none is rerun twice.
 pub(super) async fn list_runs_to_rerun(
     api: &AirflowApi,
     dag: &str,
@@ -118,7 +120,8 @@ fn run_path(dag: &str, run: &str) -> String {
     format!("/api/v2/dags/{}/dagRuns/{}", percent_encode_value(dag), percent_encode_value(run))
 }
 
-/// Returns the automatic runs that were cleared after the period, and the failed ones for which this list shows no clear.
+/// Returns the automatic runs that a plan may cover: failed ones that show no sign of an earlier clear
+/// (rerun), and those that were cleared after the period, as an earlier attempt at the plan would have done.
 /// `runs` must be sorted by the time at which they were due.
 fn select_candidates(runs: &[DagRun], period: TaskFailurePeriod) -> Vec<&DagRun> {
     let is_automatic =
@@ -134,8 +137,9 @@ fn select_candidates(runs: &[DagRun], period: TaskFailurePeriod) -> Vec<&DagRun>
         if run.run_type == "backfill" {
             continue;
         }
-        let is_gap = run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]);
-        if is_gap || was_queued_after(run, period.until) {
+        // A clear queues a run again, which puts it after runs that were due later.
+        let is_uncleared_failure = run.state == "failed" && !was_queued_out_of_order(run, &runs[index + 1..]);
+        if is_uncleared_failure || was_queued_after(run, period.until) {
             candidates.push(*run);
         }
     }

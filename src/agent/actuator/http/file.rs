@@ -457,6 +457,7 @@ impl HttpFileValidator<'_> {
             let redacted = url.render_redacted(&samples);
             self.error(raw.url.span(), error.with_address(&without_possible_login(&redacted)).to_string())
         })?;
+        // `in_clear` is the file's explicit permission to send secrets over plain HTTP.
         let must_encrypt = !self.in_clear && !allowed.secrets.is_empty();
         if must_encrypt && !is_confidential(&address) {
             let message = "secrets are sent to another machine only over https://; if the network is trusted, set \
