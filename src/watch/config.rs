@@ -115,6 +115,7 @@ impl WatchFile {
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
             return false;
         }
+        // An agent's file has `[[engine]]` tables too, so their keys must decide.
         has_watcher_tables(&text)
     }
 

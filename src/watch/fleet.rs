@@ -248,9 +248,11 @@ impl Fleet {
         }
     }
 
-    /// Reads and judges these pipelines, the most urgent first. Those that are not reached by `deadline` stay as
-    /// they are. Those that got worse only because a due run does not exist yet are read again, until the
-    /// scheduler has had time to create it. That ignores the deadline, because their verdicts could page falsely.
+    /// Reads and judges these pipelines, the most urgent first. Those that are not reached by `deadline` stay
+    /// as they are. `since` asks for enough runs to replay from that time.
+    ///
+    /// Those that got worse only because a due run does not exist yet are read again, until the scheduler has
+    /// had time to create it. That ignores the deadline, because their verdicts could page falsely.
     async fn read_histories(
         &mut self,
         mut ids: Vec<String>,
@@ -293,6 +295,7 @@ impl Fleet {
             };
             let last_due =
                 awaiting.iter().filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
+            // The scheduler's time counts from the latest due time, or from the listing if that is earlier.
             let has_had_time = last_read_at.since(last_due.min(self.listed_at)) >= SCHEDULER_LAG;
             let is_making_progress = ids.len() < previous_awaiting_count;
             if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
@@ -300,6 +303,7 @@ impl Fleet {
             }
             previous_awaiting_count = ids.len();
             let next_read_at = last_read_at.plus(SCHEDULER_CHECK_INTERVAL);
+            // Wait for at most one interval, in case the clock was set back.
             let wait = next_read_at.since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
             self.read_each(&ids, since, Deadline::Never, progress).await;

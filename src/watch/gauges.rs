@@ -90,7 +90,8 @@ fn has_fresh_failure(entry: &Entry, verdict: &Verdict, resumed_at: UnixMillis, n
     newest_failure.is_some_and(|ended| ended > resumed_at && now.since(ended) <= recent_time)
 }
 
-/// Returns the value of each of a pipeline's gauges that the latest read has confirmed.
+/// Returns the value of each of a pipeline's gauges that the latest read has confirmed. `is_paging` is
+/// whether the watcher has an open page for the pipeline.
 fn pipeline_values(fleet: &Fleet, entry: &Entry, resumes: &Resumes, is_paging: bool) -> Vec<(Metric, u64)> {
     let is_paused = entry.definition.is_paused;
     let mut values = vec![(PAUSED, is_paused.into())];
@@ -112,9 +113,11 @@ fn pipeline_values(fleet: &Fleet, entry: &Entry, resumes: &Resumes, is_paging: b
     if let Some(debt) = &verdict.debt {
         let owed_for = debt.clock(&entry.records, &fleet.memory.outages, fleet.listed_at);
         values.push((CLOCK, owed_for.as_millis() / 1_000));
-        // Its verdict calls for a page, but it has been broken for too long to get one. A pause would page.
+        // Its verdict calls for a page, but it has been broken for too long to get one. No policy should act
+        // on its failures either, because a pause by quorate would page.
         let is_abandoned = verdict.status == Status::Page && !is_paging;
         let resumed_at = resumes.latest(&entry.definition.labels.name);
+        // Failures from before a resume do not count, because a person may have dealt with them.
         let is_failing = !is_abandoned && has_fresh_failure(entry, verdict, resumed_at, fleet.listed_at);
         // A paused pipeline cannot fail again, so a count that expired would look like a recovery.
         let attempts =

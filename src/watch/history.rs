@@ -51,7 +51,7 @@ impl History {
     }
 }
 
-/// Returns the incidents that have started, changed their urgency or ended.
+/// Returns an event for each incident that has started, changed its urgency or ended between two lists.
 pub(crate) fn list_changes(before: &[Incident], after: &[Incident], now: UnixMillis) -> Vec<IncidentEvent> {
     let to_event = |incident: &Incident, change| IncidentEvent {
         time_ms: now,
@@ -76,6 +76,7 @@ pub(crate) fn list_changes(before: &[Incident], after: &[Incident], now: UnixMil
             }
         }
     }
+    // Those that remain in `before` are no longer open.
     events.extend(before.into_values().map(|incident| to_event(incident, IncidentChange::Ended)));
     events
 }

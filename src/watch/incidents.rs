@@ -252,10 +252,11 @@ impl FaultKind {
 }
 
 impl EngineFault {
-    /// Records whether the fault is present, and pages once it has lasted for `page_after`. Returns whether
-    /// its page has just ended.
+    /// Records a read that found the `fault`, or none. The fault pages once it has lasted for `page_after`.
+    /// Returns whether its page has just ended.
     fn observe(&mut self, fault: Option<Message>, page_after: Millis, now: UnixMillis) -> bool {
         let was_paging = self.health.is_paging();
+        // A fresh read confirms a fault that was restored from a backup.
         if fault.is_some() {
             self.is_restored = false;
         }
@@ -263,6 +264,7 @@ impl EngineFault {
             Some(message) => Input::Bad { age: now.since(message.since), page_after: Some(page_after) },
             None => Input::Good { lasts: LASTING_GOOD },
         };
+        // Time in which nothing was read must not count towards a page or a recovery.
         let unobserved = measure_unobserved(&mut self.seen_at, now);
         self.health = self.health.without_time(unobserved).after(input, now);
         // The message stays until the recovery has lasted. A newer one replaces its text, but not its start

@@ -39,7 +39,8 @@ impl Resumes {
         for remedy in remedies.iter().filter(is_relevant) {
             let Some(resumed_at) = remedy.resumed_at else { continue };
             let latest = self.by_pipeline.entry(remedy.pipeline.clone()).or_default();
-            // A stored time in the future would hide every failure until then.
+            // The time only moves forward, and never past `now`: a time in the future would hide every
+            // failure until then.
             *latest = resumed_at.min(now).max(*latest);
         }
         self.by_pipeline.retain(|_, resumed_at| now.since(*resumed_at) < RESUME_KEPT_FOR);

@@ -55,6 +55,7 @@ impl Fleet {
         let mut wanted = Vec::new();
         for (id, entry) in &mut self.entries {
             let symptom = Symptom::of(entry);
+            // `cause_read` has the symptom for which the stored cause was read, and the time of that read.
             if let Some((read_for, _)) = entry.cause_read
                 && !symptom.is_some_and(|symptom| read_for.has_same_kind_of_cause(symptom))
             {

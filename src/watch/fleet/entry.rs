@@ -217,8 +217,8 @@ impl Entry {
         is_well
     }
 
-    /// Judges the records again after a bulk read has changed them. Returns `false`, and keeps the old
-    /// verdict, if the pipeline's own history must be read first.
+    /// Judges the records again after a bulk read has changed them, and returns `true` if it has stored the
+    /// new verdict. Returns `false`, and keeps the old one, if the pipeline's own history must be read first.
     pub(super) fn rejudge(&mut self, outages: &[Interval], now: UnixMillis) -> bool {
         if self.settings.ignore {
             return self.accept_if_well(Coverage::Complete, outages, now);
@@ -306,6 +306,8 @@ impl Entry {
         let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
         let deletes_any_run = matches!(self.definition.retention, Retention::Brief { .. });
         for success in &self.remembered_successes {
+            // Unless the engine can delete any run, it deletes the oldest first. An expired success is then
+            // older than all that remain.
             let has_expired = deletes_any_run || oldest_success.is_none_or(|oldest| success.due < oldest);
             let is_real_record = |run: &Run| run.due == success.due && Definition::can_show(&run.id);
             if has_expired && !runs.iter().any(is_real_record) {
@@ -356,7 +358,8 @@ impl Entry {
         let has_problem = matches!(self.status(), Status::Page | Status::Warning);
         let has_other_explanation = self.definition.load_error.is_some()
             || self.definition.blocking_run(&self.records.runs).is_some();
-        has_problem && self.definition.next_run().is_some() && has_uncreated_run && !has_other_explanation
+        let is_scheduled = self.definition.next_run().is_some();
+        has_problem && is_scheduled && has_uncreated_run && !has_other_explanation
     }
 
     /// Returns the run that the worst problem with a run is about.
@@ -373,7 +376,8 @@ impl Entry {
         }
         self.definition.describe(&mut records, self.planned, now);
         self.definition.restore_lost_runs(&mut records.runs, &self.lost_due_times);
-        if self.definition.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
+        let has_open_pause = records.pauses.iter().any(|pause| pause.during.end.is_none());
+        if self.definition.is_paused && !has_open_pause {
             // The pause began before the first listing, at an unknown time after the last automatic run.
             let newest = records.runs.automatic().next_back();
             records.pauses.push(pause_since(newest.map_or(UnixMillis::ZERO, |run| run.due).min(now)));

@@ -136,8 +136,8 @@ impl Fleet {
                 let lost_due_times = list_lost_due_times(entry, verdict);
                 remember_runs(entry, verdict.repaired_at());
                 entry.lost_due_times = lost_due_times;
-                // A verdict is unknown only if there is no time to count from. The pipeline exists now, so
-                // use that.
+                // A verdict is unknown only if there is no time from which to count missed runs. The pipeline
+                // exists now, so take that as its creation.
                 if lacks_creation_time {
                     entry.records.created = Some(now);
                     entry.rejudge(&self.memory.outages, now);
@@ -196,8 +196,9 @@ fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     entry.remembered_failure = oldest_failure.map(|run| (run.clone(), entry.definition.retention));
 }
 
-/// Returns the due times since the last automatic success whose runs have failed or been missed. The result has
-/// only the oldest ones, which decide what counts as the repair, and the oldest ones that are still owed.
+/// Returns the due times since the last automatic success whose runs have failed or been missed. To bound the
+/// memory, it keeps two groups: the oldest ones, which decide which resume or manual success counts as the
+/// repair, and the oldest ones that the verdict still holds against the pipeline (its debt).
 fn list_lost_due_times(entry: &Entry, verdict: &Verdict) -> BTreeSet<UnixMillis> {
     // Other engines keep their runs. The runs of an ignored pipeline are not read, so all of them seem missed.
     if !entry.definition.infers_missed_runs() || entry.settings.ignore {

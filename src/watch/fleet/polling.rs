@@ -30,7 +30,9 @@ impl Fleet {
     /// The time in which every history is read again, and so the longest for which a deleted run goes unnoticed.
     pub const REFRESH_INTERVAL: Millis = Millis::from_secs(3_600);
 
-    /// Brings the verdicts up to date. If the pipelines cannot be listed, the verdicts stay, and the time counts as an outage.
+    /// Brings the verdicts up to date. Each pipeline's history is read again about once per
+    /// `refresh_interval`. If the pipelines cannot be listed, the verdicts stay, and the time counts as an
+    /// outage.
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
         let engine_time = self
@@ -46,6 +48,7 @@ impl Fleet {
         let mut ids = self.choose_reads(previous, refresh_interval);
         if let Some(quota) = self.reader.quota() {
             let max_reads = quota.get() / QUOTA_PER_READ;
+            // Judge what group requests can, and keep only the pipelines that still need their own read.
             ids = self.read_within_quota(ids, max_reads.into()).await;
         }
         let replay_since = None;
@@ -110,18 +113,18 @@ fn choose_refreshes(
     previous_poll: UnixMillis,
     now: UnixMillis,
 ) -> Vec<String> {
-    // Refresh each pipeline once in nine tenths of the interval, so that none comes due. Each poll takes
-    // a part in proportion to the time since the previous one.
+    // Aim to refresh each pipeline once in nine tenths of the interval, so that none becomes overdue. This
+    // poll's share of the pipelines is in proportion to the time since the previous poll.
     let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
     let elapsed_ms = now.since(previous_poll).as_millis();
-    let quota = (candidates.len() as u64).saturating_mul(elapsed_ms).div_ceil(cycle_ms);
+    let share = (candidates.len() as u64).saturating_mul(elapsed_ms).div_ceil(cycle_ms);
     // Those that were read longest ago come first.
     candidates.sort_unstable();
     candidates.truncate(MAX_ROUTINE_READS);
     let mut chosen = Vec::new();
     for (position, (read_at, id)) in (0..).zip(candidates) {
         let is_overdue = now.since(read_at) >= refresh_interval;
-        if position < quota || is_overdue {
+        if position < share || is_overdue {
             chosen.push(id.to_owned());
         }
     }

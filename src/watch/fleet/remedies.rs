@@ -29,10 +29,11 @@ enum PauseOrigin {
 
 impl Fleet {
     /// Records in each entry what the replica's policies have done about it, including which pauses are
-    /// quorate's. `served` is `None` if the replica has not answered. `pauses_seen` keeps, from one call to the next,
-    /// when each paused pipeline was first seen paused.
+    /// quorate's. `served` is `None` if the replica has not answered. `pauses_seen` keeps, from one call to
+    /// the next, when each paused pipeline was first seen paused.
     ///
-    /// Returns the IDs of the pipelines whose verdict would be a page if their pause turned out to be quorate's.
+    /// Returns the IDs of the pipelines whose verdict would be a page if their pause turned out to be
+    /// quorate's.
     pub(crate) async fn apply_remedies(
         &mut self,
         engine: &EngineName,
@@ -56,10 +57,12 @@ impl Fleet {
             if !entry.definition.is_paused {
                 continue;
             }
-            // A plan is logged before its pause, so any state from after `seen_at` has that plan.
+            // A plan is logged before it pauses anything. So if the pause is quorate's, any answer that the
+            // replica dates after `seen_at` includes that plan.
             let seen_at = *pauses_seen.entry(id.clone()).or_insert_with(wall_clock);
-            let covers_pause = served.and_then(|served| served.as_of).is_some_and(|as_of| as_of >= seen_at);
-            match pause_origin(&entry.records, its_remedies, covers_pause) {
+            let answered_at = served.and_then(|served| served.as_of);
+            let is_answer_current = answered_at.is_some_and(|as_of| as_of >= seen_at);
+            match pause_origin(&entry.records, its_remedies, is_answer_current) {
                 Some(PauseOrigin::Quorate) => {
                     if attribute_pause_to_quorate(&mut entry.records) {
                         changed.push(id.clone());
@@ -86,9 +89,9 @@ fn record_progress(entry: &mut Entry, remedies: &[&Remedy]) {
     entry.paused_target = remedies.iter().find_map(|remedy| remedy.other_target.clone());
 }
 
-/// Returns who has made the pipeline's current pause, or `None` if it is not paused. `covers_pause` is whether
-/// the replica has answered with `remedies` from a state that is newer than the pause.
-fn pause_origin(records: &Pipeline, remedies: &[&Remedy], covers_pause: bool) -> Option<PauseOrigin> {
+/// Returns who has made the pipeline's current pause, or `None` if it is not paused. `is_answer_current` is
+/// whether the replica's `remedies` are newer than the pause, and so would show it if it were quorate's.
+fn pause_origin(records: &Pipeline, remedies: &[&Remedy], is_answer_current: bool) -> Option<PauseOrigin> {
     let pause = records.pauses.iter().find(|pause| pause.during.end.is_none())?;
     if pause.is_by_quorate {
         return Some(PauseOrigin::Quorate);
@@ -98,9 +101,11 @@ fn pause_origin(records: &Pipeline, remedies: &[&Remedy], covers_pause: bool) ->
     let last_resume = records.pauses.iter().filter_map(|pause| pause.during.end).max().unwrap_or_default();
     let seen_running = last_resume.max(pause.during.start.minus(MAX_DATING_ERROR));
     let is_current = |time: Option<UnixMillis>| time.is_some_and(|time| time > seen_running);
-    Some(if remedies.iter().any(|remedy| is_current(remedy.paused_at)) {
+    let has_applied_pause = remedies.iter().any(|remedy| is_current(remedy.paused_at));
+    let may_have_applied_pause = remedies.iter().any(|remedy| is_current(remedy.may_pause_until));
+    Some(if has_applied_pause {
         PauseOrigin::Quorate
-    } else if !covers_pause || remedies.iter().any(|remedy| is_current(remedy.may_pause_until)) {
+    } else if !is_answer_current || may_have_applied_pause {
         PauseOrigin::Unknown
     } else {
         PauseOrigin::Other

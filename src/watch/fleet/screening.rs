@@ -86,6 +86,7 @@ fn frequency_key(schedule: &str) -> String {
     if fields.len() < 5 {
         return schedule.to_owned();
     }
+    // Keep a step such as `/15`, and drop all other numbers.
     let without_offset = |field: &&str| match field.split_once('/') {
         Some((_, step)) => format!("/{step} "),
         None => field.replace(|character: char| character.is_ascii_digit(), "") + " ",

@@ -115,7 +115,8 @@ impl Tracked {
         // The notice is the new page or warning that is due, or the end of a page.
         let notice = self.alerts.update(verdict, now);
         let announcement = match notice {
-            // What was already broken when the watcher first looked gets no page of its own.
+            // What was already broken when the watcher first read it gets no page of its own. A pipeline is
+            // dormant if it had been broken for so long that it counts as abandoned.
             Some(_) if is_first_verdict && is_dormant(verdict, now) => Announcement::Dormant,
             Some(_) if is_first_start => Announcement::InSummary,
             Some(Notice::Page) => Announcement::Page,
@@ -128,7 +129,8 @@ impl Tracked {
         };
         match (self.alerts.is_paging(), verdict.status) {
             (true, Status::Page) => self.set_open(Urgency::Page, announcement, observation),
-            // A person has cleared the failed run. The page stays as it is until a run succeeds.
+            // A person has cleared the failed run. The page stays as it is until a run succeeds, but this
+            // verdict confirms one that was restored from a backup.
             (true, _) => self.open.iter_mut().for_each(|open| open.is_restored = false),
             (false, Status::Warning) => self.set_open(Urgency::Warning, announcement, observation),
             (false, _) => self.open = None,
@@ -140,8 +142,10 @@ impl Tracked {
 
     /// Pages for a pipeline that has been unreadable for too long, unless it already pages for its runs.
     fn observe_unknown(&mut self, mut observation: Observation<'_>, now: UnixMillis) {
+        // `self.reads` tracks for how long the pipeline has been unreadable.
         self.reads = self.reads.after(Input::Unknown { page_after: Some(MIN_PAGING_UNKNOWN) }, now);
-        // A page from a backup is not sent without a verdict, so it must not hold this one back.
+        // A page that was restored from a backup is not sent until a verdict confirms it, so it must not hold
+        // back the page for being unreadable. A long-abandoned (dormant) pipeline gets neither.
         let is_withheld = |open: &Open| open.is_restored && open.announcement != Announcement::Dormant;
         let pages_for_runs = self.alerts.is_paging() && !self.open.as_ref().is_some_and(is_withheld);
         if self.reads.is_paging() && !pages_for_runs {

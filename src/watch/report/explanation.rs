@@ -94,8 +94,8 @@ impl PipelineExplanation {
         self.details.push((label.to_owned(), text.to_owned()));
     }
 
-    /// Sets the times at which the pipeline will warn and page unless a run succeeds. `limit` is how long
-    /// after its due time a run pages.
+    /// Sets the times at which the pipeline will warn and page unless a run succeeds. A run warns once it is
+    /// overdue by the allowance, and pages once it is overdue by `limit`.
     fn forecast(&mut self, fleet: &Fleet, entry: &Entry, verdict: &Verdict, limit: Millis) {
         let now = fleet.listed_at;
         let allowance = verdict.norms.allowance;
@@ -109,6 +109,7 @@ impl PipelineExplanation {
         } else if let Some(next_due) = entry.records.next_due
             && next_due > now
         {
+            // No run is due yet, so count from the next one. Another limit may page even earlier.
             self.warns_at_ms = Some(next_due.plus(allowance));
             let next_run_pages_at = next_due.plus(limit);
             self.pages_at_ms =
@@ -154,6 +155,7 @@ impl PipelineExplanation {
 
     /// Adds the settings that change when the pipeline pages (now after `limit`) and warns (now after `allowance`).
     fn add_settings_advice(&mut self, fleet: &Fleet, entry: &Entry, limit: Millis, allowance: Millis) {
+        // The values are examples: the current limit, and twice the current allowance.
         let change = format!(
             "the {} pages that long after a run was due; the {} warns later",
             fleet.engine().setting("deadline", &round_up(limit)),

@@ -349,8 +349,14 @@ impl EngineMessages<'_> {
             ("its newest runs", fleet.changes_error.as_ref().map(ReadError::message)),
             ("its pools", pools_error.map(String::as_str)),
         ];
-        let (unreadable_parts, errors): (Vec<_>, Vec<_>) =
-            queries.into_iter().filter_map(|(what, error)| Some((what, error?.to_owned()))).unzip();
+        let mut unreadable_parts = Vec::new();
+        let mut errors = Vec::new();
+        for (what, error) in queries {
+            if let Some(error) = error {
+                unreadable_parts.push(what);
+                errors.push(error.to_owned());
+            }
+        }
         let seen = if fleet.entries.is_empty() {
             format!("{}.", words::describe_empty_engine(self.name.engine))
         } else if unreadable_parts.is_empty() {
@@ -403,6 +409,8 @@ fn describe_action(entry: &Entry, noun: &str) -> String {
     let Some(pause) = newest_pause.filter(|pause| concerns_current_problem(pause, entry)) else {
         return entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned());
     };
+    // `paused_target` is set if a proposer or a policy that is no remedy made the pause, which may then end
+    // by itself.
     match (pause.during.end, &entry.paused_target) {
         (None, None) => format!("Only a person resumes this {noun}."),
         (None, Some(target)) => {

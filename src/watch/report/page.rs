@@ -20,7 +20,7 @@ impl Report<'_> {
 
     /// Renders every pipeline that pages or warns, and others until there are `limit` in all.
     pub(crate) fn to_capped_html(&self, limit: usize) -> Html {
-        // The pipelines are sorted worst first.
+        // The pipelines are sorted worst first, and a worse status compares as less.
         let shown = self.pipelines.iter().take(limit.max(self.summary.page + self.summary.warning));
         let omitted = self.pipelines.len() - shown.len();
         let unwell = shown.clone().filter(|pipeline| pipeline.status < Status::Well);

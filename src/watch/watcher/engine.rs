@@ -146,6 +146,7 @@ impl EngineReader {
         if let Some(replica) = replica {
             let answer = replica.fetch_remedies().await;
             let undecided = fleet.apply_remedies(name, answer.as_ref().ok(), &mut self.pauses_seen).await;
+            // An open page stays open until it is known whether quorate or a person paused its pipeline.
             let keys = undecided.iter().map(|id| name.pipeline_key(id));
             self.held_pages = keys.filter(|key| memory.incidents.is_paging(key)).collect();
             match answer {
@@ -222,7 +223,8 @@ impl EngineReader {
         if !fleet.entries.is_empty() {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
             let mut observations = messages.observations(fleet);
-            // These verdicts assume a person's pause, and would end a page that may have to ring again.
+            // It is still unknown who paused these pipelines. Their verdicts assume a person, and would end a
+            // page that must stay open if it was quorate. So treat them as unread, which changes nothing.
             for held in observations.iter_mut().filter(|seen| self.held_pages.contains(&seen.key)) {
                 held.finding = Finding::Unread;
             }
@@ -251,6 +253,7 @@ impl EngineReader {
         }
         memory.fleet.record_outage(started, now);
         // An upgrade from Airflow 2 to 3 removes the routes, so connect again to detect the new API.
+        // These statuses are Not Found, Method Not Allowed and Gone.
         if matches!(cause.and_then(RequestError::status).map(u16::from), Some(404 | 405 | 410)) {
             self.reader = None;
             *fleet = None;

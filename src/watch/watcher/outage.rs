@@ -82,9 +82,12 @@ pub(super) fn unreliable_until(
     status: ServerStatus,
     failures: Option<Failures>,
 ) -> UnixMillis {
+    // `range` is the longest `[5m]` in the query, and `lookback` is how long Prometheus keeps returning the
+    // last sample of a series.
     let range = longest_range(expression).min(MAX_WAIT);
     let lookback = status.lookback.unwrap_or(DEFAULT_LOOKBACK).min(MAX_WAIT);
-    // Repeated failures mean that the server may have missed scrapes, even if it has not restarted.
+    // Repeated failures mean that the server may have missed scrapes, even if it has not restarted. A rate is
+    // then too low until its range has moved past them.
     let repeated = failures.filter(|failures| failures.first < failures.last);
     let after_failures = repeated.map_or(UnixMillis::ZERO, |failures| failures.last.plus(range));
 
@@ -94,6 +97,8 @@ pub(super) fn unreliable_until(
     };
     // The server's previous process took its last sample before this time.
     let stopped_by = failures.map_or(started_at, |failures| failures.first.min(started_at));
+    // A restart also leaves a gap. And a series that ended during it is still returned for one lookback, so a
+    // sum includes both that series and its successor.
     let after_restart = started_at.plus(range).max(stopped_by.plus(lookback));
     after_failures.max(after_restart)
 }

@@ -113,7 +113,8 @@ impl RunningQuery {
         self.recent.record_failure(at);
     }
 
-    /// Asks the server what happened before the watcher's start, or while requests failed.
+    /// Asks Prometheus whether it has restarted, and withholds the query's results until they are reliable
+    /// again. After the watcher's start, it also restores which series the query has had recently.
     async fn catch_up(&mut self, at: UnixMillis) {
         let client = self.client.clone();
         let restore = async {
@@ -152,12 +153,14 @@ impl RunningQuery {
             return;
         }
         let step = self.interval.max(MIN_RESTORED_STEP);
+        // Round the start of the period down to a whole step.
         let mut time = WindowIndex::from_time(at.minus(RESTORED_PERIOD), step).start(step);
         let parameters = self.query.parameters(&(time..=at), step);
         match self.client.get(GaugeQuery::PATH, &parameters, CATCH_UP_LIMITS).await {
             Ok(response) => {
                 while time < at {
-                    // The values are too old to post, and an invalid result only adds no series.
+                    // This records the result's series in `self.recent`. The values are too old to post, and
+                    // an invalid result only adds no series.
                     self.query.read(&response, time, &mut self.recent).ok();
                     time = time.plus(step);
                 }

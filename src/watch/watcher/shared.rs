@@ -259,7 +259,8 @@ fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
             .iter()
             .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
             .collect(),
-        // An engine that cannot be read has its own page, so the heartbeat continues.
+        // Each engine must have been tried. One that cannot be read has its own page, so the heartbeat
+        // continues.
         is_working: uptime >= MIN_WORKING_TIME
             && engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),
         ..Assessment::default()

@@ -50,6 +50,7 @@ impl Snapshot {
         let fleet = match (self.latest, &self.fleet) {
             (LatestRead::Failed, _) => None,
             (LatestRead::Succeeded(ended), Some(fleet)) if ended.elapsed() < MAX_READ_AGE => Some(fleet),
+            // Nothing has been read yet, or the last read is too old to confirm anything.
             (LatestRead::None | LatestRead::Succeeded(_), _) => return Vec::new(),
         };
         // The scheduler was down and its state is now unknown, so no value can be trusted.

@@ -60,7 +60,8 @@ impl WatchState {
             for memory in state.engines.values_mut() {
                 memory.incidents.mark_as_restored();
             }
-            // A restore often comes with a new URL, so this includes the engines without a stored state.
+            // Record when the backup was restored, so that no policy acts on earlier failures. A restore
+            // often comes with a new URL, so this includes the engines without a stored state.
             for (name, connector) in engines {
                 let memory =
                     state.engines.entry(name.to_string()).or_insert_with(|| EngineMemory::new(connector));
