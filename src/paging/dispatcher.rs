@@ -163,13 +163,16 @@ impl Dispatcher {
         }
     }
 
+    /// Returns whether silences cover every subject of the incident.
     fn is_silenced(&self, incident: &Incident) -> bool {
         let patterns = || self.state.silences.iter().map(|silence| &silence.name);
         let is_covered = |subject: &Labels| patterns().any(|pattern| subject.has_name(pattern));
         let are_all_covered = incident.subjects.iter().all(is_covered);
         match &incident.audience {
             Audience::Routed | Audience::FirstStart(_) => are_all_covered,
-            // A destination needs its exact name, because a pattern for a team's pipelines often matches its pager.
+            // This page reports that delivery to the destination `failing` keeps failing. A silence on that
+            // destination covers it only by exact name, because a pattern for a team's pipelines often
+            // matches the team's pager too.
             Audience::AllExcept(failing) => are_all_covered || patterns().any(|pattern| pattern == failing),
             // A test page must arrive whatever is silenced.
             Audience::Test => false,

@@ -45,7 +45,8 @@ impl Health {
             Input::Gone => Self::Healthy,
             Input::Good { lasts } => self.after_good(lasts, now),
             Input::Bad { age, page_after } => {
-                // The problem may have existed for `age` before it was first observed.
+                // A subject that is already unwell keeps its start. A new problem may have existed for `age`
+                // before it was first observed.
                 let since = self.times(now).map_or(now.minus(age), |times| times.since);
                 self.unwell(UnwellTimes { since, good_since: None }, page_after, now)
             }

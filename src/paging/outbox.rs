@@ -82,12 +82,14 @@ impl Outbox {
         for page in self.pages.values_mut() {
             has_changed |= page.follow(channel, open, &ending, now);
         }
+        // An incident that was restored from a backup gets no new page until fresh data confirms it.
         let known = BTreeSet::from_iter(self.pages.values().flat_map(Page::open_keys));
         let new = open.values().filter(|incident| incident.is_confirmed && !known.contains(&*incident.key));
         let mut new = Vec::from_iter(new);
         // The oldest incidents get their own pages before the limit on new pages is reached.
         new.sort_by_key(|incident| incident.message.since);
-        // An arrival in the future means that the clock was set back.
+        // `arrivals` has the times at which recent pages were first delivered, which count towards that
+        // limit. One in the future means that the clock was set back.
         self.arrivals.retain(|arrival| *arrival <= now && now.since(*arrival) < FLOOD_PERIOD);
         for incident in new {
             self.admit(incident, now);

@@ -41,7 +41,8 @@ impl TryFrom<Vec<(String, String)>> for PageLinks {
 }
 
 impl PageLinks {
-    /// Returns the first link that fits all subjects. A subject's first name is the one in its engine.
+    /// Returns the URL of the first entry whose pattern matches all subjects, with `{name}` filled in. That
+    /// is a subject's first name, which is the one in its engine.
     #[must_use]
     pub fn find(&self, subjects: &[Labels]) -> Option<String> {
         let name = subjects.first()?.names.first()?;
@@ -49,8 +50,8 @@ impl PageLinks {
         let has_one_name =
             !name.contains('*') && subjects.iter().all(|subject| subject.names.first() == Some(name));
         let (_, url) = self.0.iter().find(|(pattern, url)| {
-            (has_one_name || !url.contains(PLACEHOLDER))
-                && subjects.iter().all(|subject| subject.has_name(pattern))
+            let can_be_filled_in = has_one_name || !url.contains(PLACEHOLDER);
+            can_be_filled_in && subjects.iter().all(|subject| subject.has_name(pattern))
         })?;
         Some(url.replace(PLACEHOLDER, &utf8_percent_encode(name, ENCODED).to_string()))
     }

@@ -55,9 +55,10 @@ impl ChatQueue {
             }
             now.since(posted.at) < REPOST_AFTER || now.since(posted.last_open) < FORGET_AFTER
         });
-        // The clock may have been set back.
+        // The next batch is at most one interval away, even if the clock was set back.
         self.next_batch = self.next_batch.min(now.plus(BATCH_INTERVAL));
-        // The first warning of a batch waits for others.
+        // While nothing is queued, keep the next batch a short wait away, so that others can join the first
+        // warning.
         if self.warnings.is_empty() {
             self.next_batch = self.next_batch.max(now.plus(BATCH_WAIT));
         }

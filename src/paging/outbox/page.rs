@@ -67,8 +67,9 @@ struct Delivery {
 }
 
 impl Page {
-    /// Opens a page for one incident. `earlier` is an ended page with the same key. Its pending repeats carry
-    /// over, because its failed requests may still arrive and end the new page.
+    /// Opens a page for one incident. `earlier` is an ended page with the same key. After a failed request, a
+    /// page is sent again a few times (`repeats`), because that request may still arrive late. The new page
+    /// inherits those repeats, because a late request could end it.
     pub(super) fn for_incident(
         key: &str,
         incident: &Incident,

@@ -93,6 +93,7 @@ impl DeliveryTask {
             let is_stopping = *stop.borrow_and_update() || stop.has_changed().is_err();
             self.reconcile().await;
             if is_stopping {
+                // Send the pages' pending changes now, without their usual interval.
                 lock(&self.shared).dispatcher.hurry();
             }
             self.start_requests();
@@ -129,6 +130,7 @@ impl DeliveryTask {
                 .then(|| own_incidents::hung_sender(&self.sender, assessed_at));
             let has_delivery_changed = shared.dispatch(&failing_destinations, hung.as_ref(), now);
             // `changes` numbers the versions of the state, and `stored_changes` is the version on disk.
+            // `assessment.state` is set if the process has new state of its own to store.
             if has_delivery_changed || shared.assessment.state.is_some() {
                 shared.changes += 1;
             }
