@@ -76,7 +76,8 @@ impl Alerts {
     }
 
     /// Returns `Some` while a run that is overdue or past its deadline keeps a page open. The value is the
-    /// pipeline's progress when that reason last applied, against which a later recovery is detected.
+    /// pipeline's progress (its newest success and repair) when that reason last applied. A later success or
+    /// repair ends the page.
     fn page_for_owed_run(&self, verdict: &Verdict) -> Option<Progress> {
         let mut reasons = verdict.problems.iter().map(|problem| problem.reason);
         if reasons.any(|reason| matches!(reason, Reason::Overdue | Reason::PastDeadline)) {
@@ -86,7 +87,8 @@ impl Alerts {
         let has_progressed =
             verdict.progress.success > at_page.success || verdict.progress.repair > at_page.repair;
         // Clearing a failed run restarts the clock, but the pipeline is not fixed until a run succeeds.
-        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then(|| at_page.clone())
+        let still_owes_run = verdict.debt.is_some() && !verdict.is_paused;
+        (still_owes_run && !has_progressed).then(|| at_page.clone())
     }
 
     #[must_use]

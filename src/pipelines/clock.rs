@@ -23,11 +23,14 @@ impl Stopwatch {
     /// Returns the time from `start` until now, without the pauses and outages.
     pub(crate) fn since(&self, start: UnixMillis) -> Millis {
         let mut counted = Millis::ZERO;
-        // Add up the gaps between the stops. Stops can overlap, so this only ever moves forward.
+        // Add up the gaps between the stops (pauses and outages), which are sorted by their start. Stops can
+        // overlap, so this only ever moves forward, and `since` is zero for a stop that starts before it.
         let mut covered_until = start;
         for stop in &self.stops {
-            counted = counted.plus(stop.start.min(self.now).since(covered_until));
-            covered_until = covered_until.max(stop.end.unwrap_or(self.now).max(stop.start));
+            let gap_end = stop.start.min(self.now);
+            counted = counted.plus(gap_end.since(covered_until));
+            let stop_end = stop.end.unwrap_or(self.now).max(stop.start);
+            covered_until = covered_until.max(stop_end);
         }
         counted.plus(self.now.since(covered_until))
     }

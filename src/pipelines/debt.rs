@@ -53,6 +53,7 @@ impl<'a> Ledger<'a> {
         let mut ledger = Self { pipeline, period, now, success, owed, repair: None };
         ledger.repair = ledger.find_repair();
         if let Some(repair) = ledger.repair {
+            // A repair settles the runs that had failed or been missed by then. Open runs stay owed.
             ledger.owed.retain(|run| lost_at(run).is_none_or(|lost| lost > repair));
         }
         ledger
@@ -63,12 +64,8 @@ impl<'a> Ledger<'a> {
         let losses = self.owed.iter().filter_map(|run| lost_at(run));
         let first_loss = losses.chain(self.first_uncreated_run()).min()?;
         // A manual run for a day before the newest success does not show that the later failures are fixed.
-        let newer_runs = self
-            .pipeline
-            .runs
-            .iter()
-            .rev()
-            .take_while(|run| self.success_due().is_none_or(|due| run.due >= due));
+        let is_since_success = |run: &&Run| self.success_due().is_none_or(|due| run.due >= due);
+        let newer_runs = self.pipeline.runs.iter().rev().take_while(is_since_success);
         let manual_successes = newer_runs.filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
         let resumes = self.pipeline.pauses.iter().filter_map(|pause| pause.during.end);
         manual_successes.chain(resumes).filter(|time| (first_loss..=self.now).contains(time)).min()

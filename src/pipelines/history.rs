@@ -32,15 +32,17 @@ pub fn is_certainly_well(
     // With too few successes, older runs could add enough failures to make the pipeline flaky.
     let ended = pipeline.runs.automatic().rev().filter(|run| run.ended_at().is_some());
     let successes = ended.take(FLAKY_WINDOW).filter_map(Run::succeeded_at).count();
-    if successes <= FLAKY_WINDOW - FLAKY_FAILURES {
+    let max_successes_if_flaky = FLAKY_WINDOW - FLAKY_FAILURES;
+    if successes <= max_successes_if_flaky {
         return false;
     }
-    // An overdue pipeline has missed one run in each period, and the period depends on the older runs. A run
-    // that was due during the current pause is not missed.
-    let is_paused_since = |due| pipeline.pause_at(now).is_some_and(|pause| pause.during.contains(due));
-    if pipeline.next_due.is_some_and(|due| due <= now && !is_paused_since(due)) {
+    // If the next run is overdue, the verdict depends on the period, which is learned from the older runs.
+    // The exception is a run that was due during the current pause, which is not missed.
+    let is_in_current_pause = |due| pipeline.pause_at(now).is_some_and(|pause| pause.during.contains(due));
+    if pipeline.next_due.is_some_and(|due| due <= now && !is_in_current_pause(due)) {
         return false;
     }
+    // A pipeline that is well under the strictest norms is well under any that older runs could teach.
     judge_by(Norms::strictest(settings), pipeline, settings, outages, now).status == Status::Well
 }
 
@@ -57,6 +59,7 @@ impl Pipeline {
         // Keep enough automatic runs for both the needed successes and learning the period.
         let keep_automatic_from =
             oldest_needed_success.and_then(|success| Some(success.min(self.oldest_due_for_period()?)));
+        // Manual runs count towards the engine's limit of failures in a row.
         let keep_manual_from = self.oldest_due_for_failure_limit();
         let first_due = self.runs.iter().next().map(|run| run.due);
         let since_success = self.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
@@ -73,6 +76,7 @@ impl Pipeline {
             });
             // Without a success or an automatic run, time is counted from the oldest run.
             let is_first_sign_of_life = Some(run.due) == first_due && oldest_needed_success.is_none();
+            // The engine's own pause is attributed to the latest failure.
             let may_explain_pause =
                 self.is_paused_by_engine && run.failed_at().is_some_and(|end| latest_failure == Some(end));
             is_recent

@@ -45,7 +45,8 @@ impl Norms {
     }
 }
 
-/// Returns the period (term 3): the median gap between recent due times, or a day if there is no gap yet.
+/// Returns the pipeline's period (term 3 in spec/pipelines.md): the median gap between the due times of its
+/// `RECENT` newest automatic runs, or a day if there is no gap yet.
 fn learn_period(runs: &Runs) -> Millis {
     let mut gaps = Vec::new();
     let mut newer: Option<UnixMillis> = None;
@@ -65,8 +66,9 @@ fn learn_period(runs: &Runs) -> Millis {
     gaps.get(gaps.len() / 2).copied().unwrap_or(DAY)
 }
 
-/// Returns the allowance (term 8), which is how long a run may take before it is late. Returns `None` if
-/// there are too few successes to learn it from.
+/// Returns the allowance (term 8 in spec/pipelines.md), which is how long a run may take before it is late.
+/// It is a multiple of the recent successes' own times, which leave out any wait for the run before. Returns
+/// `None` if there are too few successes to learn it from.
 fn learn_allowance(runs: &Runs) -> Option<Millis> {
     // The extra success is only there to time the oldest recent one from.
     let newest_first: Vec<&Run> = runs.automatic_successes().rev().take(RECENT + 1).collect();
@@ -86,7 +88,8 @@ fn learn_allowance(runs: &Runs) -> Option<Millis> {
     // The longest is skipped, so that one outlier does not change the allowance.
     let second_longest = own_times[own_times.len() - 2];
     let from_own_times = second_longest.times(ALLOWANCE_FACTOR).min(DAY);
-    // Runs that overlap, or that always take days, need more than their own times allow.
+    // Runs that overlap have short own times, and runs that always take days exceed the cap of a day. So
+    // allow at least twice the shortest time from a run's queueing to its end.
     let minimum = shortest_whole_run.times(2);
     Some(from_own_times.max(minimum))
 }

@@ -88,7 +88,8 @@ fn judge_past(
     // The engine's pause counts from the failure that caused it. If that is gone, it counts only at the present.
     past.is_paused_by_engine = present.is_paused_by_engine && {
         let failure = present.pause_at(now).and_then(|pause| present.failure_behind(pause));
-        time >= failure.and_then(Run::failed_at).map_or(now, |ended| ended.min(now))
+        let paused_since = failure.and_then(Run::failed_at).map_or(now, |ended| ended.min(now));
+        time >= paused_since
     };
     let outages = [];
     judge(past, settings, &outages, time)

@@ -84,7 +84,12 @@ impl Settings {
                 min_period: matching.min_period.unwrap_or(settings.min_period),
             };
         }
-        let invalid = labels.tags.iter().filter_map(|tag| settings.apply_tag(tag).err()).collect();
+        let mut invalid = Vec::new();
+        for tag in &labels.tags {
+            if let Err(error) = settings.apply_tag(tag) {
+                invalid.push(error);
+            }
+        }
         (settings, invalid)
     }
 

@@ -223,6 +223,7 @@ impl Checks<'_> {
         if let Some(ours) = self.pipeline.pauses.iter().find(is_ours) {
             self.report(Reason::PausedByQuorate, Some(ours.during.start), None);
         }
+        // The verdict changes when the pause ends.
         self.expect_change(pause.during.end);
         if self.pipeline.is_paused_by_engine {
             // No run can end this page, because only a resume lets the pipeline run again.
@@ -258,6 +259,7 @@ impl Checks<'_> {
             if within_a_year_from <= self.now {
                 return;
             }
+            // The pipeline stops counting as idle once its next run is less than a year away.
             self.expect_change(Some(within_a_year_from));
         }
         // Count from the queueing, not the due time: a catch-up's runs were due long ago, and some engines
@@ -285,7 +287,8 @@ impl Checks<'_> {
         }
     }
 
-    /// Reports `reason` if `limit` has passed in counted time. Otherwise records when that will happen.
+    /// Reports `reason` if `limit` has passed since `since`, not counting pauses and outages. Otherwise
+    /// records when that will happen. `run` is the ID of the run that the problem is about.
     fn check_limit(&mut self, reason: Reason, since: UnixMillis, limit: Millis, run: Option<&str>) {
         if self.stopwatch.since(since) >= limit {
             self.report(reason, Some(since), run);
@@ -294,6 +297,7 @@ impl Checks<'_> {
         let reached_at = self.stopwatch.reaches(since, limit);
         self.expect_change(reached_at);
         if reason.status() == Status::Page {
+            // Keep the earliest time at which any limit will page.
             self.verdict.pages_at = self.verdict.pages_at.into_iter().chain(reached_at).min();
         }
     }
