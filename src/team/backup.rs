@@ -76,6 +76,7 @@ fn select_team(
     if !file.ends_with(REPLICA_CONFIG) {
         return Ok(None);
     }
+    // The prefix gives a bare file name a directory. Only a team's directory has a policy file.
     let parent = Path::new(".").join(file).with_file_name("");
     Ok(TeamDirectory::find(Some(&parent)).ok().filter(|team| team.policy().exists()))
 }

@@ -64,6 +64,7 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
 
     // With `--schema`, pg_restore does not create the schema itself.
     let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
+    // The server builds the statement, so that it quotes the name. There is no row if the schema exists.
     let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
     let create_schema: Option<String> =
         sqlx::query_scalar(query).bind(&schema).fetch_optional(&mut connection).await?;

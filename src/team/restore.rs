@@ -105,6 +105,7 @@ pub async fn restore(
         repin_clients(copy, &membership.root, root_file)?;
     }
     copy.write(REPLICA_CONFIG, config.to_string())?;
+    // The backup's open pages are then not sent again until fresh data confirms them.
     for directory in [copy.join(REPLICA_DATA), copy.watch_state()] {
         StateFile::mark_as_restored(&directory).map_err(at(&directory))?;
     }
@@ -123,8 +124,9 @@ pub async fn restore(
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
 }
 
-/// Loads the database from its dump. The replica also works without its history, so most errors only keep the
-/// dump. The result is then the path that the dump will have in `destination`, with the error.
+/// Loads the database from its dump, and returns `None` if that works. The replica also works without its
+/// history, so after most errors the dump is kept instead. The result is then the path that the dump will
+/// have in `destination`, with the error.
 async fn load_or_keep_dump(
     copy: &TeamDirectory,
     is_database_external: bool,

@@ -124,7 +124,8 @@ fn in_shadow_mode(text: &str) -> String {
     text.replace("mode = \"act\"", "mode = \"shadow\"")
 }
 
-/// Returns the metrics that the policies read from the starters' sources, each with its usual name in Prometheus.
+/// Returns each metric that the policies read from the starters' sources, as `source:metric`, with its usual
+/// name in Prometheus.
 #[must_use]
 pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
     let names = genesis.indicators().filter_map(|indicator| {

@@ -251,6 +251,7 @@ impl Service {
             return Err(TeamError::Exited { name: self.name, status });
         }
         self.permanent_failure = is_permanent.then_some(status);
+        // The delay grows with each failure in a row, up to a limit.
         let delay = STABLE_AFTER.min(RESTART_DELAY * self.failures);
         tracing::error!(target: LOG_TARGET, "{} has exited ({status}); starting it again in {delay:?}", self.name);
         self.starts_at = Instant::now() + delay;
@@ -259,7 +260,8 @@ impl Service {
 
     /// Starts the service as a child that exits when its standard input closes.
     fn start(&mut self) -> Result<(), TeamError> {
-        // A silence applies to the whole team, but a sender without any state has never received it.
+        // The replica and the watcher both send pages, and a silence applies to both. One that has no state
+        // yet has never received the silences, so it gets those of the other.
         if let Some(SenderDirectories { own, other }) = &self.sender
             && !own.join(STATE_FILE).exists()
             && let Err(error) = StateFile::copy_silences(other, own)
