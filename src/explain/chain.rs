@@ -223,10 +223,7 @@ impl<'a> ChainWalk<'a> {
             None => own_inputs,
         };
         // A plan in flight matters even if its symptom has ended.
-        let walked = match (self.check_plan_in_flight(), inputs) {
-            (Err(obstacle), _) | (Ok(()), Err(obstacle)) => Err(obstacle),
-            (Ok(()), Ok(())) => self.check_decision(),
-        };
+        let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
         // An agent usually drops a plan because its symptom has ended, so this is added whatever the
         // obstacle.
         if let Some(action) = &self.policy.action {

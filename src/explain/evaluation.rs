@@ -56,7 +56,8 @@ impl Evaluation {
             // A bottleneck does not prevent findings. The chain reports it at a later link.
             .filter(|(_, detector, _)| *detector != "bottleneck")
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
-        // The answered policies matter only to explain a hold, so they are not computed otherwise.
+        // The policies that have already responded to their events (`answered`) matter only to explain why
+        // one holds back, so they are not computed otherwise.
         let has_holds =
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
         let earlier_worst_series = match &mut before {

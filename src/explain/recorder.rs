@@ -221,7 +221,7 @@ impl DecisionRecorder {
         // The state has only the block's last policies, so a window that closed before a policy change cannot
         // be evaluated. The exception is a single batch of pattern members, which changes no other policy.
         let is_one_member_batch = has_only_one_member_batch(&folded.changes);
-        let genesis_before_batch = is_one_member_batch.then(|| self.follow_configuration(cycle));
+        let genesis_before_batch = is_one_member_batch.then(|| self.switch_configuration(cycle));
 
         let mut last_request = None;
         let mut policies_to_explain = BTreeSet::new();
@@ -256,7 +256,7 @@ impl DecisionRecorder {
                 }
                 // A single batch of members was already followed, before the loop.
                 if is_last && !is_one_member_batch {
-                    self.follow_configuration(cycle);
+                    self.switch_configuration(cycle);
                 }
             }
             if let Some(target) = changed_target(change)
@@ -327,7 +327,8 @@ impl DecisionRecorder {
         }
     }
 
-    /// Evaluates a window that closed under `before`, for the members that are in force now.
+    /// Evaluates a window that closed under `before`, the configuration until patterns added or retired
+    /// members in this block. The result is indexed by the policies that are in force now.
     fn evaluate_before_batch(
         &mut self,
         window: &MergedWindow,
@@ -343,7 +344,7 @@ impl DecisionRecorder {
     /// Switches to the configuration in force, and returns the previous one. What is stored about each policy
     /// moves to its new index, so that it survives a change of a pattern's members, which can come twice a
     /// minute.
-    fn follow_configuration(&mut self, cycle: &Cycle) -> Genesis {
+    fn switch_configuration(&mut self, cycle: &Cycle) -> Genesis {
         let after = cycle.state().genesis();
         let earlier = earlier_indexes(&self.genesis, after);
         self.evaluation =

@@ -129,7 +129,8 @@ fn list_pauses(state: &ReplicatedState) -> Vec<Remedy> {
         let AutomaticPause { latest_start, is_confirmed } = automatic_pause(state, index)?;
         let own_remedies = remedies.get(&index).map_or(&[][..], Vec::as_slice);
         let author = own_remedies.iter().find(|policy| state.paused_by(index) == Some(&policy.name));
-        // Any remedy on the same target names the engine too.
+        // Take the pipeline's name and engine from a remedy of this target, even if it did not make the
+        // pause. Without one, the name comes from the target itself.
         let (engine, pipeline) = match author.or(own_remedies.first()) {
             Some(policy) => pipeline_of(policy)?,
             None => (None, pipeline_name(target.id.as_str(), target.labels.get("dag_id"))?.to_owned()),
@@ -143,7 +144,7 @@ fn list_pauses(state: &ReplicatedState) -> Vec<Remedy> {
             ..Remedy::default()
         })
     };
-    // A target can be removed before the watcher has read about its pause.
+    // This includes removed targets, because the watcher may not have read about their pauses yet.
     genesis.targets.iter().enumerate().filter_map(describe).collect()
 }
 

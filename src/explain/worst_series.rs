@@ -40,8 +40,8 @@ impl WorstSeries {
         let now = window.window.end_time(genesis.parameters.window);
         for (policy, threshold, worst) in firing {
             let mut series = self.0.remove(&policy.name).unwrap_or_default();
-            // Drop the series that have expired, and those that are worse than the reading, which no longer
-            // includes them.
+            // Drop the series that have expired. Also drop those whose stored value is worse than the
+            // policy's reading, which is the worst of all series: that value must be out of date.
             series.retain(|_, (severity, seen)| {
                 *severity <= worst && now.since(*seen) <= genesis.parameters.longest_hold
             });

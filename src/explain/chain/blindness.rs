@@ -36,8 +36,8 @@ impl<'a> ChainWalk<'a> {
         if would_act_on_symptom || may_hide_symptom { judgement.obstacle } else { None }
     }
 
-    /// Judges the first lost input of the policy or of a policy that it depends on. Returns `None` if no loss
-    /// matters.
+    /// Judges the first lost input of the policy or of a policy that it depends on: whether the loss may hide
+    /// a symptom, since when, and how long a page should wait. Returns `None` if no loss matters.
     pub(super) fn judge_inputs(&self) -> Option<Judgement> {
         let (affected, lost) = self.first_lost_input()?;
         let verdict = self.verdict_on_loss(&lost)?;
@@ -58,7 +58,8 @@ impl<'a> ChainWalk<'a> {
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
         let is_lower_bound =
             lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
-        // Samples may be missing from a value that is only a lower bound, so its page is not delayed.
+        // An expression could not fire before its `for` time, so a page about its input waits as long. That
+        // does not apply to a value that is only a lower bound, because samples may be missing from it.
         if !is_lower_bound && let Some(hold) = self.expression_hold(lost.loss) {
             judgement.hold = hold;
         }

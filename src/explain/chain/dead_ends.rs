@@ -25,7 +25,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns why a goal is not met although its pool has the size that it asks for, or is about to.
+    /// Returns why an autoscaler misses its goal for the jobs' waiting time, although its pool has the size
+    /// that it asks for, or is about to. Returns `None` if it meets the goal, or the policy has none.
     pub(super) fn goal_fault(&self) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index)?;
         if let Some(contradiction) = learned.contradiction {

@@ -78,7 +78,8 @@ impl ChainWalk<'_> {
             (false, false) => Demand::Met,
         };
         Some(match action.change {
-            // A size above `max` is out of bounds (PLAN-5), which the planner reports. It is not "at its `max`".
+            // A size above the target's own `max` is out of bounds (PLAN-5). `Change` leaves that to the
+            // planner, which reports it, instead of describing the pool as "at its `max`".
             ActionKind::AddSlots(1..) if amount > max.into() => Demand::Change,
             ActionKind::AddSlots(1..) => {
                 // Load at `max` is a fault, unless the policy only restores capacity or acts for a watcher.
@@ -111,10 +112,11 @@ impl ChainWalk<'_> {
     fn demand_of_model(&self, finding: &Finding, range: &SizeRange) -> Option<Demand> {
         let recommended_size = finding.observed?;
         let to_integer = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
-        // A model sets `against` to the size that the load needs only if a bottleneck caps the pool.
+        // `against` is the size that the load needs. The model sets it only if a bottleneck caps the pool.
         let has_bottleneck = finding.against.is_some_and(|needed| needed > Quantity::ZERO);
         let is_capped_by_max =
             || self.cycle.required_size_above_max(self.index).is_some() && !range.can_rise_to(range.max);
+        // The recommendation is a range, and calls for a change only if all of it does.
         Some(if range.can_rise_to(to_integer(recommended_size.low)) {
             Demand::Change
         } else if has_bottleneck || is_capped_by_max() {
@@ -143,6 +145,7 @@ impl ChainWalk<'_> {
         let state = self.cycle.state();
         let target = state.genesis().target_index(&action.target).and_then(|index| state.target(index));
         let Some(target) = target else { return false };
+        // `told` is the start of the last symptom for which a notification was planned.
         let is_planned =
             target.records.get(&self.policy.name).is_some_and(|record| record.told == Some(finding.since));
         let newest = target.recent_plans.iter().rfind(|plan| plan.policy == self.policy.name);

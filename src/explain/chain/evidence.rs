@@ -62,12 +62,14 @@ impl ChainWalk<'_> {
         self.threshold_evidence().unwrap_or(Evidence::Clear)
     }
 
-    /// Returns whether a value may have improved only because a target cannot be scraped. A mean, a quantile and a
-    /// series with several senders omit that target, whereas other readings become a range.
-    pub(super) fn omits_failing_target(&self) -> bool {
+    /// Returns whether a reading may have improved only because Prometheus cannot scrape one of the processes
+    /// that report it. A mean, a quantile and a series with several senders silently leave that process out,
+    /// whereas other readings become a range.
+    pub(super) fn omits_failed_scrape(&self) -> bool {
         let Some(catalog) = self.local.catalog else { return false };
         let rules = self.cycle.state().genesis().rules;
         self.inputs().any(|(Indicator { selector, statistic, combine }, _)| {
+            // Such a statistic is computed over the samples of all series together.
             let is_pooled = *combine == SeriesAggregation::Sum
                 && (*statistic == Statistic::Mean || statistic.quantile().is_some());
             catalog.failing_series().any(|series| {
@@ -113,11 +115,13 @@ impl ChainWalk<'_> {
             return self.evidence_without_samples(since);
         }
         let value = self.reading().value()?;
-        // Both tests are needed, because `enter` and `leave` may be equal.
+        // A symptom starts at `enter` and ends at `leave`. Both tests are needed, because the two may be
+        // equal.
         let is_unrecovered = |point| match side {
             ThresholdSide::Above => point >= enter || point > leave,
             ThresholdSide::Below => point <= enter || point < leave,
         };
+        // The value is a range, so the result is certain only if both of its ends agree.
         match (is_unrecovered(value.low), is_unrecovered(value.high)) {
             (true, true) => Some(Evidence::Between { is_certain: true }),
             (true, false) | (false, true) => Some(Evidence::Between { is_certain: false }),
@@ -162,12 +166,14 @@ impl ChainWalk<'_> {
         let mut inputs = self.inputs().zip(self.evaluation.indicator_indexes(self.index));
         inputs.any(|((indicator, reading), index)| {
             let IndicatorReading::NoSamples { .. } = reading else { return false };
-            // The reading's own time moves with each loss, and so past a marker that the loss has delayed.
+            // Use the time of the last real sample. The reading's own `since` moves forward with each data
+            // loss, and could pass the series' end marker if that loss has delayed it.
             let Some(since) = state.last_sampled(index) else { return false };
             let is_selected = |series| selector_matches(rules, &indicator.selector, series);
             let mut ended = catalog.ended_series(&indicator.selector);
             // A series that ended before the last sample does not explain the missing value.
             let has_ended = ended.any(|(series, at)| at >= since && is_selected(series));
+            // A series that is missing because of a failed scrape has not ended on purpose.
             has_ended && !catalog.failing_series().any(is_selected)
         })
     }

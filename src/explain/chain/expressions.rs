@@ -41,7 +41,8 @@ impl ChainWalk<'_> {
         let mut operands: Vec<Operand> = Vec::new();
         for (step, value) in expression.steps().iter().zip(values) {
             let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
-            // A step is idle if it lacks a value only because nothing is happening.
+            // A step is idle if it lacks a value only because nothing is happening. One that is undecided for
+            // any other reason is doubtful.
             let is_idle = match (step, value) {
                 (_, StepValue::Number(_) | StepValue::Condition(_)) => false,
                 // This step reads another policy's finding.
@@ -56,6 +57,7 @@ impl ChainWalk<'_> {
             };
             operands.push(Operand { value, is_idle });
         }
+        // The last step is the whole expression.
         operands.last().is_some_and(Operand::is_doubtful)
     }
 

@@ -52,7 +52,7 @@ impl ChainWalk<'_> {
         // No needed input is lost, so a quiet policy without a value has had no events to count.
         let may_lack_events =
             is_quiet && !self.is_decided() && !self.watches_silence() && optional_loss.is_none();
-        if may_lack_events && let Some(no_events) = self.no_events() {
+        if may_lack_events && let Some(no_events) = self.no_events_obstacle() {
             return Err(no_events);
         }
         self.pass_readings();
@@ -90,7 +90,7 @@ impl ChainWalk<'_> {
     fn check_condition(&mut self, decision: &PolicyDecision, finding: Option<&Finding>) -> Check {
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
-                Err(self.undecided())
+                Err(self.undecided_obstacle())
             }
             (PolicyDecision::Held { why: why @ HoldReason::Withheld }, _) => Err(Obstacle::new(
                 Link::Condition,
@@ -99,7 +99,7 @@ impl ChainWalk<'_> {
                 "its detector has reported too often",
                 why.to_string(),
             )),
-            (PolicyDecision::Quiet { why: QuietReason::NoValue { .. } }, _) => Err(self.undecided()),
+            (PolicyDecision::Quiet { why: QuietReason::NoValue { .. } }, _) => Err(self.undecided_obstacle()),
             (PolicyDecision::Quiet { why: why @ QuietReason::IntervalNotLearned }, _) => {
                 Err(learning(why.to_string()))
             }
@@ -214,7 +214,7 @@ impl ChainWalk<'_> {
     }
 
     /// Returns the obstacle of a policy whose readings neither prove nor rule out its condition.
-    pub(super) fn undecided(&self) -> Box<Obstacle> {
+    pub(super) fn undecided_obstacle(&self) -> Box<Obstacle> {
         if let (PolicyDecision::Quiet { why: why @ QuietReason::NoValue { .. } }, _) =
             self.evaluation.decision(self.index)
         {
@@ -263,10 +263,11 @@ impl ChainWalk<'_> {
         }
         let pending = self.cycle.pending_symptom(self.index);
         if pending.is_none() && reading.value().is_some_and(|value| straddles_threshold(self.policy, value)) {
-            return self.undecided();
+            return self.undecided_obstacle();
         }
         if let Some((started, hold)) = pending {
             let comparison = self.describe_met_condition();
+            // `hold` is the policy's `for` time, and `held` how much of it has passed.
             let held_ms = self.window_end().since(started).min(hold).as_millis();
             let held = Millis::from_secs(held_ms / 1000); // Rounded down to whole seconds.
             let mut detail =

@@ -128,7 +128,7 @@ impl ChainWalk<'_> {
         matches!(action.change, ActionKind::AddSlots(..0))
     }
 
-    /// Returns whether another policy raises the target in order to end a symptom.
+    /// Returns whether some policy grows `target` in order to end a symptom.
     fn is_raised_for_load(&self, target: &TargetId) -> bool {
         let genesis = self.cycle.state().genesis();
         let initial = genesis.target(target).and_then(|target| target.kind.initial_state().numeric_value());

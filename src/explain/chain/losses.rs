@@ -61,11 +61,13 @@ impl<'a> ChainWalk<'a> {
         indicators.zip(self.evaluation.readings(self.index))
     }
 
-    /// Returns whether the condition was decided in the newest window. An expression may not need all its inputs.
+    /// Returns whether the newest window has proven the condition true or false, so that a missing input does
+    /// not matter. An expression may not need all its inputs.
     pub(super) fn is_decided(&self) -> bool {
         let (decision, _) = self.evaluation.decision(self.index);
         match self.evaluation.finding(self.index) {
-            // A model has a finding even if it lacks some inputs, so its finding proves nothing about them.
+            // An autoscaler has a finding even if it lacks some inputs, so its finding proves nothing about
+            // them.
             Some(finding) => finding.symptom.certainty() == Certainty::Proven && !self.sizes_a_pool(),
             None => {
                 // Only an expression can be proven false while some of its inputs are missing.
@@ -81,7 +83,8 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
-    /// Returns whether the policy counts the events of `series`, and one burst of them may have met its condition.
+    /// Returns whether the policy counts the events of `series`, and one burst of them may have met its
+    /// condition. The burst is a new counter's large first value, which may or may not consist of new events.
     pub(super) fn is_undecided_by(&self, series: &SeriesKey) -> bool {
         let rules = self.cycle.state().genesis().rules;
         let counts_series = |indicator: &Indicator| {
@@ -464,8 +467,10 @@ impl<'a> ChainWalk<'a> {
             Obstacle::new(Link::Telemetry, StepState::Blocked, reason, summary, detail)
         };
         match lost.loss {
-            Loss::NeverRead => self.never_read(lost.indicator, &series, "it has never had a reading"),
-            Loss::Unusable => self.never_read(lost.indicator, &series, "it cannot read its series"),
+            Loss::NeverRead => {
+                self.never_read_obstacle(lost.indicator, &series, "it has never had a reading")
+            }
+            Loss::Unusable => self.never_read_obstacle(lost.indicator, &series, "it cannot read its series"),
             Loss::Stopped(since) => {
                 // A goal that still has a finding grows its pool by the backlog alone.
                 let can_grow = matches!(self.policy.condition, Condition::Goal(_))
@@ -517,7 +522,7 @@ impl<'a> ChainWalk<'a> {
                 format!("the data for {series} is incomplete"),
             )
             .next("after a start, wait two minutes; otherwise `quorate status --details` names the source and the cause"),
-            Loss::Imprecise => self.undecided(),
+            Loss::Imprecise => self.undecided_obstacle(),
             Loss::Uncounted => blocked(
                 "no_samples",
                 "its condition holds if a missing counter had no events",
@@ -528,7 +533,7 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Describes an input that has never had a value, with the catalog's diagnosis if there is one.
-    fn never_read(&self, indicator: &Indicator, series: &str, summary: &str) -> Box<Obstacle> {
+    fn never_read_obstacle(&self, indicator: &Indicator, series: &str, summary: &str) -> Box<Obstacle> {
         let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
         {
             Some(MissingValueDiagnosis::Nothing) => {
@@ -542,8 +547,9 @@ impl<'a> ChainWalk<'a> {
         Obstacle::new(link, StepState::Blocked, "never_seen", summary, detail).next(CHECK_POLICY)
     }
 
-    /// Returns the reason of a policy that has no events to count, and has lost nothing.
-    pub(super) fn no_events(&self) -> Option<Box<Obstacle>> {
+    /// Returns the obstacle of a policy that has lost no data, but has no events to count. Returns `None` if
+    /// its inputs have samples.
+    pub(super) fn no_events_obstacle(&self) -> Option<Box<Obstacle>> {
         // A `failing` condition has events only if its first input, the counter of failures, has some.
         let inputs_to_check =
             if matches!(self.policy.condition, Condition::Failing(_)) { 1 } else { usize::MAX };

@@ -194,8 +194,9 @@ impl<'a> ChainWalk<'a> {
         );
     }
 
-    /// Returns, always as the error, how far the plan of cycle `seq` has come: it is not certified yet, was
-    /// applied, or was not applied. The caller has ruled out that it waits for approvals or an agent.
+    /// Returns how far the plan of cycle `seq` has come: it is not certified yet, was applied, or was not
+    /// applied. That is always an `Err`, because it is the last step of the explanation. The caller has ruled
+    /// out that the plan waits for approvals or an agent.
     pub(super) fn check_new_plan(&mut self, seq: CycleNumber, from: DesiredState, to: DesiredState) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.document.seq == seq) else {
             let detail =

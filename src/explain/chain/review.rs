@@ -44,15 +44,16 @@ impl<'a> PolicyReview<'a> {
         Self { evidence: walk.evidence(), judgement: walk.judge(), walk }
     }
 
-    /// Counts a healthy value as unknown if it omits a target that cannot be scraped.
-    pub(crate) fn require_all_targets(&mut self) {
+    /// Changes healthy evidence to `Unknown` if the reading of this policy, or of one that it refers to,
+    /// leaves out a process that Prometheus cannot scrape. That process may be the one with the symptom.
+    pub(crate) fn distrust_health_if_scrapes_fail(&mut self) {
         let seems_healthy = matches!(self.evidence, Evidence::Clear | Evidence::Idle { .. });
         let walk = &self.walk;
         let genesis = walk.cycle.state().genesis();
-        // The list starts with the policy itself.
+        // This list includes the policy itself.
         let policies = quorate_plan::referenced_policies(walk.policy, genesis);
         let mut indexes = policies.into_iter().filter_map(|policy| genesis.policy_index(&policy.name));
-        if seems_healthy && indexes.any(|index| walk.of_policy(index).omits_failing_target()) {
+        if seems_healthy && indexes.any(|index| walk.of_policy(index).omits_failed_scrape()) {
             self.evidence = Evidence::Unknown;
         }
     }
@@ -112,7 +113,8 @@ impl<'a> PolicyReview<'a> {
         matches!(inputs.source_state(&self.walk.policy.indicator, catalog), SourceState::SilentSince(_))
     }
 
-    /// Returns who has paused the policy's target. Another policy's pause does not count.
+    /// Returns who has paused the policy's target. Another policy's pause does not count. An operator takes
+    /// over this policy's pause by stopping the target.
     pub(crate) fn pause(&self) -> Pause {
         let state = self.walk.cycle.state();
         let Some(action) = &self.walk.policy.action else { return Pause::None };

@@ -121,13 +121,12 @@ impl ChainWalk<'_> {
         let Some(finding) = self.symptom() else {
             return self.judge_without_symptom(action);
         };
-        if matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
-            && self.goal_fault().is_none()
-        {
+        let needs_no_change = matches!(self.demand(action, finding), Demand::Met | Demand::Optional);
+        if needs_no_change && self.goal_fault().is_none() {
             return None;
         }
         let mut judgement = self.judge_symptom(action);
-        // A model has a new finding in every window, so its start time means nothing.
+        // An autoscaler has a new finding in every window, so its start time means nothing.
         judgement.since = (finding.symptom != Symptom::Capacity).then_some(finding.since);
         self.link_problems(action, &mut judgement);
         Some(judgement)
@@ -135,7 +134,8 @@ impl ChainWalk<'_> {
 
     /// Judges a policy that has no proven symptom. Returns `None` if nothing needs to change.
     fn judge_without_symptom(&self, action: &PolicyAction) -> Option<Judgement> {
-        // A pending symptom is listed only if it never matures, which means that gaps keep restarting it.
+        // A symptom is pending during its `for` time. This verdict is listed as a problem only if that never
+        // ends, which means that gaps in the data keep restarting it.
         if self.cycle.pending_symptom(self.index).is_some() && self.would_respond() && !self.can_wait(action)
         {
             return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));

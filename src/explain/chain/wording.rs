@@ -297,7 +297,8 @@ fn repair_advice(judgement: &Judgement) -> Option<&str> {
     if needs_repair { obstacle.next.as_deref() } else { None }
 }
 
-/// Replaces the most common reasons, which `quorate why` states in the terms of the policy file.
+/// Returns an obstacle's reason for a page. The most common ones are reworded, because their summaries use
+/// the terms of the policy file.
 fn plain_reason(obstacle: &Obstacle) -> &str {
     match obstacle.reason {
         "at_maximum" => "that is the largest size that it may set",
@@ -330,9 +331,9 @@ fn describe_metric(indicator: &Indicator) -> String {
     format!("{statistic} {}", indicator.selector.name)
 }
 
-/// Formats a value or a range for a page, with fewer decimals.
+/// Formats a value or a range for a page, with its decimals cut to two.
 fn describe_value(value: Interval) -> String {
-    let round = |amount: Quantity| {
+    let shorten = |amount: Quantity| {
         let text = amount.to_string();
         // Two decimals are enough, unless they would hide a small value.
         match text.split_once('.') {
@@ -345,9 +346,9 @@ fn describe_value(value: Interval) -> String {
     if value.is_unbounded() || value.is_unbounded_below() {
         value.to_string()
     } else if value.low == value.high {
-        round(value.low)
+        shorten(value.low)
     } else {
-        format!("between {} and {}", round(value.low), round(value.high))
+        format!("between {} and {}", shorten(value.low), shorten(value.high))
     }
 }
 

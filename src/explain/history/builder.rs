@@ -85,7 +85,8 @@ impl HistoryBuilder<'_> {
         Some(plans.iter().rev().nth(newer_plans)?.policy.clone())
     }
 
-    /// Returns why a plan was withdrawn, unless a later plan in the same block has replaced it.
+    /// Returns why the plan `seq` was withdrawn. Returns `None` if a later plan in the same block has
+    /// replaced it, because the state keeps only the newest plan's reason.
     fn withdrawal_reason(&self, target: &TargetId, seq: CycleNumber) -> Option<String> {
         let genesis = self.state.genesis();
         // Rules 1 to 3 record no reason, and withdraw a plan only if no agent has answered it.

@@ -78,6 +78,7 @@ impl PossibleBursts {
                 }
                 let burst = Burst {
                     at: *at,
+                    // Give the policy time to find its symptom first.
                     pages_from: review.now.plus(review.parameters.longest_hold),
                     fault: Some(page(policy, series, *at)),
                 };

@@ -14,6 +14,7 @@ use quorate_types::TargetId;
 /// Merges the pages of each template that has paused as many targets as it may (its "cap"), by making the cap
 /// the cause of its paging symptoms. Returns one fault for each such template.
 pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fault> {
+    // The templates that are at their cap, each with the text of its page.
     let mut caps = BTreeMap::from_iter(shared_caps(cycle));
     let paging = tracker.paging_symptoms().map(|fault| fault.problem.subject.name());
     caps.extend(reached_caps(cycle.state(), paging));

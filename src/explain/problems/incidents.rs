@@ -71,8 +71,8 @@ fn agent_failure(problem: &Problem) -> Option<Problem> {
     Some(Problem { subject: Subject::Target(format!("{engine}/*")), ..problem.clone() })
 }
 
-/// Returns each target's problem with its agent as a consequence of one problem for its whole engine, and those
-/// shared problems.
+/// Creates one problem for each engine whose agent fails, such as `airflow/*`. Returns those, together with a
+/// copy of each target's own problem that names the engine's as its cause.
 fn group_agent_failures(problems: &[Problem]) -> Vec<Problem> {
     let mut consequences = Vec::new();
     let mut causes = BTreeMap::new();
@@ -86,8 +86,9 @@ fn group_agent_failures(problems: &[Problem]) -> Vec<Problem> {
     consequences
 }
 
-/// Assigns each paging fault to a page, and returns the open pages. If the replica `has_watcher`, that pages for each
-/// broken pipeline, so a failing agent gets one page instead of a second one for each of them.
+/// Assigns each paging fault to a page, and returns the open pages. If the replica `has_watcher`, the watcher
+/// already pages for each broken pipeline. A failing agent then gets one page for its engine, instead of a
+/// second page for each pipeline.
 pub(super) fn pages(
     tracker: &mut Tracker,
     problems: &[Problem],
@@ -98,6 +99,7 @@ pub(super) fn pages(
 ) -> Vec<Incident> {
     let grouped = if has_watcher { group_agent_failures(problems) } else { Vec::new() };
     let mut listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
+    // The grouped copies replace the originals.
     listed.extend(grouped.iter().map(|problem| (problem.key(), problem)));
     let open_pages = release_independent_faults(tracker, &listed, now, page_after);
     assign_pages(tracker, &listed, open_pages, now);
@@ -231,7 +233,9 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
 /// Writes the message of the page with this `key`. It describes the cause, or the page's only fault, and lists the
 /// other `faults` as related.
 fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: Option<&Genesis>) -> Message {
-    if agent_failure(cause).is_some_and(|shared| shared.subject == cause.subject) {
+    let is_agent_failure_of_engine =
+        agent_failure(cause).is_some_and(|shared| shared.subject == cause.subject);
+    if is_agent_failure_of_engine {
         let waiting = faults.iter().filter(|entry| !entry.health.is_recovering()).take(MAX_RELATED);
         return describe_agent_failure(cause, waiting.map(|entry| &entry.fault.problem), genesis);
     }
@@ -241,6 +245,7 @@ fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: 
         // The cause is one of the faults, which has its own wording.
         message_of(faults.remove(position))
     } else if let [consequence] = faults[..] {
+        // A single fault is described itself, and only mentions its cause.
         let mut message = message_of(consequence);
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
         return message;

@@ -117,8 +117,8 @@ impl JobBalance {
             Some(before) if before.without_arrivals.is_some() => before.missing_for.saturating_add(1),
             Some(_) | None => 0,
         };
-        // The bounds start again after a long idle period, and while the backlog's gauge may still show the last
-        // arrivals later than their counter did.
+        // The bounds start again after a long idle period. They also do so during the first windows without
+        // arrivals, because the backlog's gauge can show the last arrivals later than their counter did.
         let must_restart = idle_for >= IMBALANCE_WINDOWS || missing_for < GAUGE_LAG_WINDOWS;
         let previous_bounds =
             if must_restart { None } else { before.and_then(|before| before.without_arrivals) };
@@ -128,6 +128,7 @@ impl JobBalance {
         });
 
         // A deficit that has stopped growing was a one-off, such as a purge, so the count starts again.
+        // A deficit means that more jobs have started than the slots allow without a completion.
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_completions = now.completed.is_none().then(|| Self::free_slots(before, now));
         let unchanged_for = match before {

@@ -37,10 +37,10 @@ impl Progress {
     ) -> Vec<Fault> {
         let has_wrong_clock = faults.iter().any(|fault| fault.problem.kind == ProblemKind::WrongClock);
         // A wrong clock, or a replica that signs nothing, explains a stall.
-        let own_causes = faults.iter().map(|fault| fault.problem.key());
-        let own_causes =
-            own_causes.filter(|key| matches!(key.kind, ProblemKind::WrongClock | ProblemKind::NotSigning));
-        let stall = self.stall(state, now).map(|stall| stall.caused_by(own_causes));
+        let keys = faults.iter().map(|fault| fault.problem.key());
+        let stall_causes =
+            keys.filter(|key| matches!(key.kind, ProblemKind::WrongClock | ProblemKind::NotSigning));
+        let stall = self.stall(state, now).map(|stall| stall.caused_by(stall_causes));
         // The stall goes first: only the first fault with a key keeps its start time when they are merged.
         if let Some(stall) = stall {
             faults.insert(0, stall);

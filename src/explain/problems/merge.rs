@@ -28,8 +28,8 @@ type Version<'a> = (&'a str, &'a Problem);
 /// replica that made them. The committee tolerates `max_faults` (f) faulty replicas.
 #[must_use]
 pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProblem> {
-    // f + 1 reports include a correct replica's. If few replicas answer, fewer reports are enough, so that
-    // f of them cannot hide a problem.
+    // f + 1 reports include a correct replica's. If fewer than 2f + 1 replicas answer, all but f of them are
+    // enough, so that f faulty ones cannot hide a problem.
     let needed = lists.len().saturating_sub(max_faults).clamp(1, max_faults + 1);
     let mut shared: BTreeMap<ProblemKey, Vec<Version<'_>>> = BTreeMap::new();
     let mut merged = Vec::new();
@@ -102,7 +102,8 @@ fn about_itself(replica: &str, claim: &Problem) -> Problem {
     Problem { since_ms: claim.since_ms, details: claim.details.clone(), ..problem }
 }
 
-/// Combines at least `needed` versions of one problem. A text that too few of them share is marked as a claim.
+/// Combines the versions of one problem that at least `needed` replicas have reported. A text that fewer than
+/// `needed` of them share is quoted as one replica's claim.
 fn combine(versions: &[Version<'_>], needed: usize) -> Problem {
     let (_, first) = versions[0];
     let mut problem = Problem::new(first.kind, first.subject.clone(), "");

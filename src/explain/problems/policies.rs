@@ -104,7 +104,7 @@ impl Review<'_> {
     /// Returns whether the page for a policy's own symptom should be open. It is while the readings show the
     /// symptom, or while the policy keeps its target paused. `readings.is_paging()` means that they have
     /// shown it for long enough.
-    pub(super) fn symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Observation {
+    pub(super) fn judge_symptom_page(self, policy: &PolicyReview<'_>, readings: Health) -> Observation {
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         let pause = policy.pause();
         if !policy.would_page() {
@@ -126,7 +126,7 @@ impl Review<'_> {
     /// Returns whether the "unanswered" page should be open, which means that the loop can do nothing more
     /// about a symptom. `readings` is the state of the symptom, `before` is the previous state of this page,
     /// and `was_blind` is whether the policy lacked data until now.
-    pub(super) fn answer(
+    pub(super) fn judge_unanswered_page(
         self,
         policy: &PolicyReview<'_>,
         readings: Health,
@@ -192,7 +192,7 @@ impl Review<'_> {
     /// Returns whether a policy's missing data should page, only be listed, or count as recovered. It pages
     /// only if the policy would act on a symptom that the loss may hide. `before` is this page's previous
     /// state.
-    pub(super) fn data(self, policy: &PolicyReview<'_>, before: Health) -> Observation {
+    pub(super) fn judge_missing_data_page(self, policy: &PolicyReview<'_>, before: Health) -> Observation {
         let brief_period = self.parameters.window.times(BRIEF_WINDOWS);
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
         else {
@@ -219,6 +219,7 @@ impl Review<'_> {
             // The data is still missing, so the open page continues.
             NO_NEWS
         } else {
+            // This loss calls for no page, so it is only listed.
             Input::Gone
         };
         // The reason to report if this input ends an open page.
@@ -242,8 +243,11 @@ impl Review<'_> {
     /// still page.
     pub(super) fn ended(self, policy: &PolicyReview<'_>) -> [Observation; 3] {
         let gone = || Observation::gone(Ending::Removed);
-        let symptom =
-            if policy.pause() == Pause::ByPolicy { self.symptom(policy, Health::Healthy) } else { gone() };
+        let symptom = if policy.pause() == Pause::ByPolicy {
+            self.judge_symptom_page(policy, Health::Healthy)
+        } else {
+            gone()
+        };
         let no_data = Fault::new(ProblemKind::NoData, policy.subject(), "its sender has ended the series");
         [symptom, gone(), Observation::of(Input::Gone, no_data).ending_as(Ending::Removed)]
     }

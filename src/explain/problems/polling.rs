@@ -32,13 +32,14 @@ impl PollFailure {
         if now.since(self.at) > MAX_AGE {
             return None;
         }
-        let readers = genesis.policies.iter().filter(|policy| {
+        let affected_policies = genesis.policies.iter().filter(|policy| {
             policy.selectors().iter().any(|selector| {
-                self.metrics.contains(&selector.name)
-                    && selector.source.as_ref().is_none_or(|source| source.as_str() == self.source)
+                let may_read_source =
+                    selector.source.as_ref().is_none_or(|source| source.as_str() == self.source);
+                may_read_source && self.metrics.contains(&selector.name)
             })
         });
-        let consequences = Vec::from_iter(readers.flat_map(|policy| {
+        let consequences = Vec::from_iter(affected_policies.flat_map(|policy| {
             [ProblemKind::PolicyBlind, ProblemKind::NoData]
                 .map(|kind| kind.about(Subject::Policy(policy.name.clone())))
         }));

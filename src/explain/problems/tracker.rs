@@ -99,6 +99,7 @@ impl Tracker {
             && fault.as_ref().is_some_and(|fault| fault.words.thing != self.entries[key].fault.words.thing);
         let health = before.after(if is_other_pipeline { Input::Gone } else { input }, now);
         self.has_changed |= health != before;
+        // An observation that ends the page may still have a fault to list, such as data that nothing needs.
         if health == Health::Healthy {
             self.remove(key, ending);
             return fault;

@@ -110,6 +110,7 @@ impl ProblemWatch {
     #[must_use]
     pub fn new(replica: &str, page_after: Millis, mut memory: PagingMemory, now: Moment) -> Self {
         memory.starts.record(now.wall);
+        // This makes the caller store the memory, with the new start.
         memory.faults.has_changed = true;
         let mut watch = Self {
             replica: replica.to_owned(),
@@ -223,11 +224,12 @@ impl ProblemWatch {
         let mut with_gaps = BTreeSet::new();
         for (index, name) in genesis.policies.iter().map(|policy| &policy.name).enumerate() {
             let mut policy = PolicyReview::new(cycle, evaluation, index, local);
-            // Only an open page waits for a failing target. Otherwise an old symptom would let the next spike page.
+            // A failed scrape may only keep an open page from ending. If it also kept an old symptom alive
+            // without a page, the next spike would page at once.
             let pages =
                 [ProblemKind::Symptom, ProblemKind::Unanswered].map(|kind| kind.about(policy.subject()));
             if pages.iter().any(|key| self.memory.faults.health(key).is_paging()) {
-                policy.require_all_targets();
+                policy.distrust_health_if_scrapes_fail();
             }
             let mut notes =
                 self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
@@ -339,6 +341,7 @@ impl ProblemWatch {
             open.retain(|page| self.memory.pages.iter().all(|stored| stored.key != page.key));
             open.extend_from_slice(&self.memory.pages);
         }
+        // Keep a copy in the stored memory, for the next start.
         if self.memory.faults.has_changed {
             self.memory.pages.clone_from(&open);
         }
@@ -464,11 +467,11 @@ impl PagingMemory {
             // A possible burst of events pages at once, as blindness.
             let data = match burst {
                 Some(burst) => Observation::of(super::policies::PAGE_NOW, burst.clone()),
-                None => review.data(policy, data_health),
+                None => review.judge_missing_data_page(policy, data_health),
             };
             [
-                review.symptom(policy, readings),
-                review.answer(policy, readings, answer_health, was_blind),
+                review.judge_symptom_page(policy, readings),
+                review.judge_unanswered_page(policy, readings, answer_health, was_blind),
                 data,
             ]
         };
