@@ -191,6 +191,7 @@ impl PendingDocument {
 pub struct EndorsementCollector {
     committee: Arc<Committee>,
     me: ReplicaIndex,
+    /// The locally derived documents for which endorsements are being collected.
     open: BTreeMap<EndorsementSubject, PendingDocument>,
     /// The sequence numbers of the documents for which endorsements are being collected, by kind and name.
     numbers: BTreeMap<(SubjectKind, String), BTreeSet<u64>>,
@@ -199,9 +200,10 @@ pub struct EndorsementCollector {
     /// The limit, per document kind, on the documents that are collecting endorsements and on each peer's
     /// buffered early endorsements.
     capacity: usize,
+    /// Each peer's endorsements of documents that this replica has not derived yet, by kind.
     early: BTreeMap<(ReplicaIndex, SubjectKind), BTreeMap<EndorsementSubject, Endorsement>>,
     /// The last control cycle for which this replica has derived all its plans.
-    settled_cycle: u64,
+    last_derived_cycle: u64,
     /// The last control cycle for which this replica has no record of which documents it derived (rule
     /// CERT-6).
     forgotten_cycle: u64,
@@ -223,7 +225,7 @@ impl EndorsementCollector {
             open_of_kind: [0; 3],
             capacity: MIN_COLLECTOR_CAPACITY,
             early: BTreeMap::new(),
-            settled_cycle: 0,
+            last_derived_cycle: 0,
             forgotten_cycle: 0,
             reported_unmatched_endorsements: BTreeMap::new(),
             proven: BTreeMap::new(),
@@ -365,6 +367,8 @@ impl EndorsementCollector {
             return Ok(Vec::new());
         }
 
+        // The pledge is a signature on only the subject and digest, so it can be verified without the
+        // document.
         let pledged = self.verify_pledge(&endorsement)?;
         if let Some(earlier) = earlier
             && earlier.digest != endorsement.digest
@@ -406,8 +410,10 @@ impl EndorsementCollector {
         evidence: Evidence,
     ) -> Result<Vec<CertificationEvent>, EndorsementError> {
         let mut output = Vec::new();
-        let proven = self.proven.entry(second.signer).or_default();
-        if proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(second.subject.clone()) {
+        let reported_subjects = self.proven.entry(second.signer).or_default();
+        if reported_subjects.len() < MAX_EQUIVOCATIONS_PER_PEER
+            && reported_subjects.insert(second.subject.clone())
+        {
             output.push(CertificationEvent::Proven(evidence));
         }
         output.extend(self.count_endorsement(second)?);
@@ -428,7 +434,7 @@ impl EndorsementCollector {
     /// Endorsements for those cycles that are still buffered match no local document, so they are reported as
     /// [`CertificationEvent::Contradicted`].
     pub fn mark_plans_derived_through(&mut self, cycle: u64) -> Vec<CertificationEvent> {
-        self.settled_cycle = self.settled_cycle.max(cycle);
+        self.last_derived_cycle = self.last_derived_cycle.max(cycle);
         self.evict_finished_documents(SubjectKind::Plan);
         self.evict_finished_documents(SubjectKind::Advice);
         let mut unmatched = Vec::new();
@@ -449,10 +455,11 @@ impl EndorsementCollector {
     }
 
     /// Resets the collector after the replica's state was replaced with a checkpoint of the state at the end
-    /// of `cycle` (rule CERT-6).
+    /// of `cycle` (rule CERT-6). All open documents are dropped. The peers' endorsements for later cycles are
+    /// kept, because their plans will be derived again.
     pub fn reset_to_cycle(&mut self, cycle: u64) {
-        // Keep only the peers' endorsements of plans, which may be derived again. Past heads are not derived
-        // again, and newer ones are soon superseded.
+        // Only plans (the per-cycle kinds) are derived again. A past head is not, and a newer one is soon
+        // superseded.
         let mut received = Vec::new();
         for (subject, document) in std::mem::take(&mut self.open) {
             if subject.kind.is_per_cycle() {
@@ -464,7 +471,7 @@ impl EndorsementCollector {
         }
         self.numbers = BTreeMap::new();
         self.open_of_kind = [0; 3];
-        self.settled_cycle = cycle;
+        self.last_derived_cycle = cycle;
         self.forget_through_cycle(cycle);
         // Buffer those for cycles after the checkpoint, until their documents are derived again.
         for endorsement in received {
@@ -504,7 +511,7 @@ impl EndorsementCollector {
     }
 
     fn is_in_completed_cycle(&self, subject: &EndorsementSubject) -> bool {
-        subject.kind.is_per_cycle() && subject.number <= self.settled_cycle
+        subject.kind.is_per_cycle() && subject.number <= self.last_derived_cycle
     }
 
     fn oldest_open_document(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &PendingDocument)> {
@@ -529,8 +536,8 @@ impl EndorsementCollector {
         }
     }
 
-    /// Stops tracking the oldest documents of this kind once they are certified or have expired. This frees
-    /// memory after a control cycle with many documents.
+    /// Stops tracking the oldest documents of this kind once they are certified or have expired, until only
+    /// [`MIN_COLLECTOR_CAPACITY`] remain. This frees memory after a control cycle with many documents.
     fn evict_finished_documents(&mut self, kind: SubjectKind) {
         const MAX_CERTIFIED_AGE_CYCLES: u64 = 1;
         // A name has one document per cycle, so its limit on documents is also a limit on their age.
@@ -538,7 +545,7 @@ impl EndorsementCollector {
         while self.open_of_kind[kind as usize] > MIN_COLLECTOR_CAPACITY
             && let Some((oldest, open)) = self.oldest_open_document(kind)
         {
-            let age_in_cycles = self.settled_cycle.saturating_sub(oldest.number);
+            let age_in_cycles = self.last_derived_cycle.saturating_sub(oldest.number);
             // A document without a certificate is kept longer, because late endorsements may still complete
             // it.
             let max_age = if open.certified { MAX_CERTIFIED_AGE_CYCLES } else { MAX_UNCERTIFIED_AGE_CYCLES };
@@ -549,9 +556,7 @@ impl EndorsementCollector {
         }
     }
 
-    /// Stops collecting endorsements for a document. A plan that was removed from the collector looks the
-    /// same as one that was never derived, so later endorsements of plans up to that plan's cycle are ignored
-    /// (rule CERT-6).
+    /// Stops collecting endorsements for a document, and removes it from the indexes by name and kind.
     fn stop_collecting(&mut self, subject: EndorsementSubject) {
         self.open.remove(&subject);
         let EndorsementSubject { kind, number, of } = subject;
@@ -562,6 +567,8 @@ impl EndorsementCollector {
                 numbers.remove();
             }
         }
+        // CERT-6: a removed plan looks like one that was never derived. Ignore later endorsements up to its
+        // cycle, so that they are not reported as contradictions.
         if kind.is_per_cycle() {
             self.forget_through_cycle(number);
         }
@@ -619,7 +626,7 @@ impl EndorsementCollector {
         for kind in [SubjectKind::Plan, SubjectKind::Head, SubjectKind::Advice] {
             let newest_first = self.open.iter().rev().filter(|(subject, _)| subject.kind == kind);
             for (nth, (subject, open)) in newest_first.enumerate() {
-                let is_from_newest_cycle = kind.is_per_cycle() && subject.number == self.settled_cycle;
+                let is_from_newest_cycle = kind.is_per_cycle() && subject.number == self.last_derived_cycle;
                 if nth >= RECENT_DOCUMENTS_PER_KIND && !is_from_newest_cycle {
                     break;
                 }

@@ -171,6 +171,7 @@ impl LocalCommittee {
     /// time.
     pub fn agree(&mut self, at: ReplicaIndex, command: &Command) -> Result<CommittedBlock, NotCommitted> {
         let until = self.now.plus(COMMIT_TIMEOUT);
+        // `deliver_input` adds each replica to `found` when it commits the `awaited` command.
         self.awaited = Some(command.digest());
         self.found = BTreeMap::new();
         // If the mempool is full, the command is not committed and the wait below fails.
@@ -227,6 +228,7 @@ impl LocalCommittee {
         let Some((due, replica)) = events.min() else { return false };
         self.now = self.now.max(due);
         let queue = &mut self.queues[replica.as_usize()];
+        // The queue is ordered by arrival time. If no message has arrived, the event is the replica's timer.
         let has_arrived = queue.first_key_value().is_some_and(|((arrives_at, _), _)| *arrives_at <= self.now);
         let arrived = if has_arrived { queue.pop_first() } else { None };
         let input = match arrived {

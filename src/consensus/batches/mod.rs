@@ -96,12 +96,12 @@ pub struct BatchTracker {
 struct PeerBatchState {
     /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an
     /// [`ProposalOutline`] that references no batches.
-    held: VecDeque<(Millis, ProposalOutline)>,
+    waiting_messages: VecDeque<(Millis, ProposalOutline)>,
     /// The slot of the newest proposal sent to the peer.
-    newest: Option<Slot>,
+    newest_sent_slot: Option<Slot>,
     /// The proposals that were sent to the peer with batch references instead of commands, and that it may
     /// request in full. Each has the submitter of every referenced batch.
-    outlined: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
+    resendable: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
     /// For each submitter whose batch this peer missed, the period during which its commands are sent inline
     /// (BATCH-5).
     penalties: BTreeMap<ReplicaIndex, BatchPenalty>,
@@ -164,11 +164,11 @@ impl BatchTracker {
         let block = proposed_block(message)?;
         let slot = slot_of(block);
         let peer = self.peers.entry(to).or_default();
-        let is_retransmission = peer.newest.is_some_and(|newest_sent| slot <= newest_sent);
+        let is_retransmission = peer.newest_sent_slot.is_some_and(|newest_sent| slot <= newest_sent);
         if is_retransmission {
             return None;
         }
-        peer.newest = Some(slot);
+        peer.newest_sent_slot = Some(slot);
         let mut runs = self.store.find_runs(block.payload().commands());
         // BATCH-5: a submitter is penalized if this peer recently lacked one of its batches. Its commands are
         // then sent in full.
@@ -178,11 +178,12 @@ impl BatchTracker {
         if runs.is_empty() {
             return None;
         }
-        let submitters = runs.iter().map(|(submitter, run)| (run.batch, *submitter)).collect();
-        peer.outlined.insert(slot, (message.clone(), submitters));
+        let submitter_of_batch = runs.iter().map(|(submitter, run)| (run.batch, *submitter)).collect();
+        // The peer may lack one of the batches and request the full proposal.
+        peer.resendable.insert(slot, (message.clone(), submitter_of_batch));
         // Keep only as many full proposals for resending as a leader can have in flight.
-        if peer.outlined.len() as u64 > PBFT_WINDOW {
-            peer.outlined.pop_first();
+        if peer.resendable.len() as u64 > PBFT_WINDOW {
+            peer.resendable.pop_first();
         }
         let runs = runs.into_iter().map(|(_, run)| run).collect();
         Some(BatchMessage::Outline(Box::new(ProposalOutline::from_proposal(message, runs))))
@@ -227,11 +228,11 @@ impl BatchTracker {
             // BATCH-5: reply once with the full proposal, and penalize the submitters of the missing batches.
             BatchMessage::Missing { slot, batches } => {
                 let peer = self.peers.entry(from).or_default();
-                let Some((whole, submitters)) = peer.outlined.remove(&slot) else { return };
-                for submitter in batches.iter().filter_map(|batch| submitters.get(batch)) {
+                let Some((full_proposal, submitter_of_batch)) = peer.resendable.remove(&slot) else { return };
+                for submitter in batches.iter().filter_map(|batch| submitter_of_batch.get(batch)) {
                     peer.penalties.entry(*submitter).or_default().renew(now);
                 }
-                self.outputs.push_back(BatchOutput::Answer(from, whole));
+                self.outputs.push_back(BatchOutput::Answer(from, full_proposal));
             }
         }
     }
@@ -243,13 +244,17 @@ impl BatchTracker {
         // A peer that is further behind fetches committed blocks instead.
         let is_recent =
             |slot: &Slot| slot.height.number().saturating_add(2 * PBFT_WINDOW) > block.height().number();
-        self.peers.values_mut().for_each(|peer| peer.outlined.retain(|slot, _| is_recent(slot)));
+        self.peers.values_mut().for_each(|peer| peer.resendable.retain(|slot, _| is_recent(slot)));
     }
 
     /// Returns when to call [`Self::handle_timer`], or `None` if no proposal is waiting for a missing batch.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Millis> {
-        self.peers.values().filter_map(|peer| peer.held.front()).map(|(deadline, _)| *deadline).min()
+        self.peers
+            .values()
+            .filter_map(|peer| peer.waiting_messages.front())
+            .map(|(deadline, _)| *deadline)
+            .min()
     }
 
     /// Drops the proposals that have waited too long for a missing batch. Pass in all received messages
@@ -264,7 +269,7 @@ impl BatchTracker {
     }
 
     fn enqueue(&mut self, now: Millis, from: ReplicaIndex, outline: ProposalOutline) {
-        self.peers.entry(from).or_default().held.push_back((now.plus(BATCH_TIMEOUT), outline));
+        self.peers.entry(from).or_default().waiting_messages.push_back((now.plus(BATCH_TIMEOUT), outline));
         self.drain_queues(Deadlines::Ignore);
     }
 
@@ -272,8 +277,8 @@ impl BatchTracker {
     /// proposal that cannot wait any longer for a missing batch is dropped and requested in full (rules
     /// BATCH-3 and BATCH-4).
     fn drain_queues(&mut self, deadlines: Deadlines) {
-        for (from, PeerBatchState { held, .. }) in &mut self.peers {
-            while let Some((deadline, outline)) = held.pop_front() {
+        for (from, PeerBatchState { waiting_messages, .. }) in &mut self.peers {
+            while let Some((deadline, outline)) = waiting_messages.pop_front() {
                 let has_all_batches = outline.missing_batches(&self.store).next().is_none();
                 if has_all_batches {
                     self.outputs.push_back(match outline.reassemble(&self.store) {
@@ -289,9 +294,9 @@ impl BatchTracker {
                 }
                 let slot = slot_of(block);
                 let has_expired = matches!(deadlines, Deadlines::CheckAt(now) if deadline <= now);
-                if !has_expired && !is_queue_full(held) {
+                if !has_expired && !is_queue_full(waiting_messages) {
                     // Keep waiting for the batch. The later messages must not overtake this one.
-                    held.push_front((deadline, outline));
+                    waiting_messages.push_front((deadline, outline));
                     break;
                 }
                 // Stop waiting, and ask the peer for the full proposal.
@@ -308,8 +313,8 @@ const fn slot_of(block: &Block) -> Slot {
 }
 
 /// Returns whether the messages that wait behind a peer's proposal have reached their limit in number or size.
-fn is_queue_full(held: &VecDeque<(Millis, ProposalOutline)>) -> bool {
-    let queued_blocks = held.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
+fn is_queue_full(waiting_messages: &VecDeque<(Millis, ProposalOutline)>) -> bool {
+    let queued_blocks = waiting_messages.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
     let queued_bytes: usize = queued_blocks.map(Block::size_bytes).sum();
-    held.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES
+    waiting_messages.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES
 }

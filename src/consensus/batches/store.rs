@@ -68,7 +68,7 @@ pub(super) struct BatchStore {
     /// Maps the digest of each indexed command (an anchor) to the first batch that contained the command, and
     /// its position in that batch.
     anchors: BTreeMap<Digest, (Digest, usize)>,
-    accounts: BTreeMap<ReplicaIndex, SubmitterUsage>,
+    usage_by_submitter: BTreeMap<ReplicaIndex, SubmitterUsage>,
 }
 
 impl BatchStore {
@@ -77,7 +77,7 @@ impl BatchStore {
             min_batch_bytes,
             batches: BTreeMap::new(),
             anchors: BTreeMap::new(),
-            accounts: BTreeMap::new(),
+            usage_by_submitter: BTreeMap::new(),
         }
     }
 
@@ -98,10 +98,10 @@ impl BatchStore {
         }
         let anchors = self.index_anchors(digest, commands);
         self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
-        let account = self.accounts.entry(submitter).or_default();
-        account.batches.push_back((now.plus(BATCH_TTL), digest));
-        account.commands += commands.len();
-        account.bytes += bytes;
+        let usage = self.usage_by_submitter.entry(submitter).or_default();
+        usage.batches.push_back((now.plus(BATCH_TTL), digest));
+        usage.commands += commands.len();
+        usage.bytes += bytes;
         self.evict_expired_and_excess(now);
     }
 
@@ -177,25 +177,26 @@ impl BatchStore {
 
     /// Evicts each submitter's oldest batches while they have expired or the submitter exceeds its quota.
     fn evict_expired_and_excess(&mut self, now: Millis) {
-        let batch_to_evict = |account: &SubmitterUsage| {
-            let is_full = account.commands > MAX_PENDING_COMMANDS || account.bytes > MAX_PENDING_BYTES;
-            let &(expires_at, oldest) = account.batches.front()?;
+        let batch_to_evict = |usage: &SubmitterUsage| {
+            let is_full = usage.commands > MAX_PENDING_COMMANDS || usage.bytes > MAX_PENDING_BYTES;
+            let &(expires_at, oldest) = usage.batches.front()?;
             (is_full || expires_at <= now).then_some(oldest)
         };
-        while let Some(oldest) = self.accounts.values().find_map(batch_to_evict) {
+        while let Some(oldest) = self.usage_by_submitter.values().find_map(batch_to_evict) {
             self.remove(&oldest);
         }
     }
 
+    /// Removes a stored batch and its entries in the index of commands, and releases its submitter's quota.
     fn remove(&mut self, digest: &Digest) {
         let batch = self.batches.remove(digest).expect("only stored batches are removed");
         for anchor in &batch.anchors {
             self.anchors.remove(anchor);
         }
-        let account = self.accounts.entry(batch.submitter).or_default();
-        let index = account.batches.iter().position(|(_, kept)| kept == digest);
-        account.batches.remove(index.expect("each stored batch is listed under its submitter"));
-        account.commands -= batch.commands.len();
-        account.bytes -= batch.bytes;
+        let usage = self.usage_by_submitter.entry(batch.submitter).or_default();
+        let index = usage.batches.iter().position(|(_, kept)| kept == digest);
+        usage.batches.remove(index.expect("each stored batch is listed under its submitter"));
+        usage.commands -= batch.commands.len();
+        usage.bytes -= batch.bytes;
     }
 }

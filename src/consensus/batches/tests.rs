@@ -157,7 +157,7 @@ fn committed_expired_and_excess_batches_are_evicted_and_the_proposal_queue_is_bo
     let (outline, mut peer) =
         (leader.outline_proposal(START_TIME, PEER, &whole).unwrap(), replica_with_batches(PEER, &[]));
     (0..100).for_each(|_| peer.handle(START_TIME, LEADER, outline.clone()));
-    assert_eq!(peer.peers[&LEADER].held.len(), MAX_QUEUED_MESSAGES);
+    assert_eq!(peer.peers[&LEADER].waiting_messages.len(), MAX_QUEUED_MESSAGES);
     leader.record_commit(START_TIME, proposed_block(&whole).unwrap());
     assert_eq!(kept(&leader), [0, 0, 1]);
     leader.record_commit(Millis::from_secs(60), proposed_block(&whole).unwrap());

@@ -67,10 +67,10 @@ fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     if are_all_distinct {
         return BTreeMap::new();
     }
-    let mut firsts = BTreeMap::new();
+    let mut first_index_of_body = BTreeMap::new();
     let mut repeats = BTreeMap::new();
     for (index, command) in commands.iter().enumerate() {
-        let first = *firsts.entry(command.body_digest()).or_insert(index);
+        let first = *first_index_of_body.entry(command.body_digest()).or_insert(index);
         if first != index {
             repeats.insert(index, first);
         }

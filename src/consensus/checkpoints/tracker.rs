@@ -115,7 +115,8 @@ impl CheckpointTracker {
         }
     }
 
-    /// Schedules a checkpoint at this block, for which the application will supply its state.
+    /// Schedules a checkpoint at this block, for which the application will supply its state. Does nothing if
+    /// that checkpoint can no longer become stable.
     pub(crate) fn schedule_checkpoint(&mut self, committed: &CommittedBlock) {
         let height = committed.block.height();
         let view = committed.block.view();
@@ -188,14 +189,14 @@ impl CheckpointTracker {
     /// the vote was added, or repeats or contradicts the voter's earlier one for that height.
     pub(crate) fn count_vote(&mut self, vote: Verified<CheckpointVote>) -> TallyOutcome {
         let height = vote.get().checkpoint.height;
-        let kept = self.votes.entry(vote.get().voter).or_default();
-        match kept.get(&height) {
+        let votes_of_voter = self.votes.entry(vote.get().voter).or_default();
+        match votes_of_voter.get(&height) {
             Some(known) if known.get().checkpoint == vote.get().checkpoint => return TallyOutcome::Duplicate,
             Some(_) => return TallyOutcome::Contradiction,
             None => {}
         }
-        kept.insert(height, vote);
-        keep_newest(kept, KEPT_CHECKPOINT_VOTES);
+        votes_of_voter.insert(height, vote);
+        keep_newest(votes_of_voter, KEPT_CHECKPOINT_VOTES);
         self.certify(height);
         TallyOutcome::Added
     }
@@ -327,12 +328,12 @@ impl CheckpointTracker {
         }
         self.stable = Some(stable);
         // Remember who has voted for this checkpoint, to recognize a repeated vote later.
-        let voters = self.votes.iter().filter(|(_, kept)| kept.contains_key(&height));
+        let voters = self.votes.iter().filter(|(_, votes_of_voter)| votes_of_voter.contains_key(&height));
         self.stable_voters = voters.map(|(voter, _)| *voter).collect();
         self.due.retain(|kept_height, _| *kept_height > height);
         self.certified.retain(|kept_height, _| *kept_height > height);
-        for kept in self.votes.values_mut() {
-            kept.retain(|kept_height, _| *kept_height > height);
+        for votes_of_voter in self.votes.values_mut() {
+            votes_of_voter.retain(|kept_height, _| *kept_height > height);
         }
     }
 }

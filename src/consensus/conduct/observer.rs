@@ -31,7 +31,7 @@ pub(crate) struct ConductObserver {
     /// How long after the local vote a peer's missing vote counts as withheld.
     vote_timeout: Millis,
     counts: ConductCounts,
-    turn: ProposalWait,
+    proposal_wait: ProposalWait,
     /// The voting rounds that are being timed, oldest first.
     rounds: VecDeque<VoteRound>,
     /// Each replica's newest votes, by replica index.
@@ -116,7 +116,7 @@ impl ConductObserver {
             me,
             vote_timeout,
             counts: ConductCounts::default(),
-            turn: ProposalWait::Idle,
+            proposal_wait: ProposalWait::Idle,
             rounds: VecDeque::new(),
             votes: vec![VecDeque::new(); size.replicas()],
             attendance: VoteAttendance::new(size.replicas()),
@@ -173,6 +173,7 @@ impl ConductObserver {
         let Some(index) = round.awaited.iter().position(|peer| *peer == from) else { return };
         let delay = elapsed(round.since, now);
         round.awaited.swap_remove(index);
+        // `VotesAwaited` counts every timed vote, whether it is on time, late or withheld.
         self.counts.add(from, ConductCounter::VotesAwaited, 1);
         self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
         self.counts.add(from, ConductCounter::VotesLate, is_late(delay, view_timeout).into());
@@ -219,8 +220,9 @@ impl ConductObserver {
         votes.push_back(vote_key);
     }
 
-    /// Closes the rounds that have timed out, and counts their missing votes as withheld. Every round stays
-    /// open for the full timeout, so that fast and slow rounds are sampled equally.
+    /// Closes the rounds (timings of the peers' votes) that have timed out, and counts their missing votes as
+    /// both awaited and withheld. Every round stays open for the full timeout, so that fast and slow rounds
+    /// are sampled equally.
     fn close_rounds(&mut self, now: Millis) {
         while let Some(round) =
             self.rounds.pop_front_if(|round| elapsed(round.since, now) >= self.vote_timeout)
@@ -234,7 +236,7 @@ impl ConductObserver {
 
     /// Records whether the replica is now waiting for a proposal in `view` (rule CONS-O3).
     pub(crate) fn update_proposal_wait(&mut self, now: Millis, view: View, is_waiting: bool) {
-        self.turn = match self.turn {
+        self.proposal_wait = match self.proposal_wait {
             // This view's proposal already counts as withheld, and must not be counted twice.
             ProposalWait::Missed(missed) if missed == view => return,
             // The wait continues, so keep its start time.
@@ -258,13 +260,13 @@ impl ConductObserver {
         view: View,
         leader: ReplicaIndex,
     ) {
-        let waited = match self.turn {
+        let waited = match self.proposal_wait {
             // This view's proposal already counts as withheld.
             ProposalWait::Missed(missed) if missed == view => return,
             ProposalWait::Awaited(awaited, since) if awaited == view => elapsed(since, now),
             ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => Millis::ZERO,
         };
-        self.turn = ProposalWait::Idle;
+        self.proposal_wait = ProposalWait::Idle;
         self.count_leader_turn(
             leader,
             is_late(waited, view_timeout).then_some(ConductCounter::ProposalsLate),
@@ -274,8 +276,8 @@ impl ConductObserver {
     /// Records that the replica has abandoned `view` (rule CONS-O3).
     pub(crate) fn abandon_view(&mut self, view: View, leader: ReplicaIndex) {
         self.attendance.record_view_failure();
-        if matches!(self.turn, ProposalWait::Awaited(awaited, _) if awaited == view) {
-            self.turn = ProposalWait::Missed(view);
+        if matches!(self.proposal_wait, ProposalWait::Awaited(awaited, _) if awaited == view) {
+            self.proposal_wait = ProposalWait::Missed(view);
             self.count_leader_turn(leader, Some(ConductCounter::ProposalsWithheld));
         }
     }

@@ -248,6 +248,8 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.pacemaker.record_commit(self.tree.committed_view());
     }
 
+    /// Continues from a checkpoint that was just installed: commits the blocks above it that the highest
+    /// quorum certificate (QC) commits, or fetches them if any is missing.
     fn resume_after_checkpoint(&mut self) {
         let high_qc = self.high_qc().clone();
         if self.tree.path_from_tip(high_qc.get().block).is_some() {

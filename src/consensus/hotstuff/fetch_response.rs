@@ -69,7 +69,7 @@ impl Machine<HotStuff> {
         if self.tree.path_from_tip(first.parent()).is_none() {
             return Err(InputRejection::BrokenChain);
         }
-        let mut justify = self.verify_qc(first.justify())?;
+        let mut parent_certificate = self.verify_qc(first.justify())?;
         // Each block carries its parent's certificate (`justify`). The last block's certificate is `tip`.
         let certificates: Vec<_> =
             blocks.iter().skip(1).map(|block| block.justify().clone()).chain([tip]).collect();
@@ -83,8 +83,8 @@ impl Machine<HotStuff> {
                 return Err(InputRejection::BrokenChain);
             }
             let certificate = self.verify_qc(&certificate)?;
-            chain.push((with_checked_justify(block, &justify), certificate.clone()));
-            justify = certificate;
+            chain.push((with_checked_justify(block, &parent_certificate), certificate.clone()));
+            parent_certificate = certificate;
         }
         Ok(chain)
     }

@@ -114,7 +114,7 @@ impl Machine<HotStuff> {
 
     /// Checks the signatures in a timeout certificate for equivocation, and for any of this replica that are
     /// missing from its journal (rule CONS-R2).
-    fn detect_lost_journal_in_tc(&mut self, tc: &TimeoutCertificate) {
+    fn inspect_signatures_in_tc(&mut self, tc: &TimeoutCertificate) {
         self.record_statements(SlotStatement::from_timeout_certificate(tc), SignatureVerified::Yes);
         self.record_statements(
             SlotStatement::from_quorum_certificate(StatementKind::Vote, &tc.high_qc),
@@ -252,7 +252,7 @@ impl Machine<HotStuff> {
     fn apply_tc_if_newer(&mut self, tc: &TimeoutCertificate) -> Result<(), InputRejection> {
         if tc.view >= self.view() {
             let tc = tc.clone().verify(&self.committee)?;
-            self.detect_lost_journal_in_tc(tc.get());
+            self.inspect_signatures_in_tc(tc.get());
             self.apply_tc(&tc);
         }
         Ok(())
@@ -268,7 +268,7 @@ impl Machine<HotStuff> {
             return Ok(None);
         }
         let verified = tc.verify(&self.committee)?;
-        self.detect_lost_journal_in_tc(verified.get());
+        self.inspect_signatures_in_tc(verified.get());
         Ok(Some(verified))
     }
 }

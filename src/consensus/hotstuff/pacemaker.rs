@@ -61,7 +61,8 @@ pub(super) struct Pacemaker {
     previous_view_succeeded: bool,
     /// The duration of the slowest successful view in the current leader rotation, and in the previous one.
     slowest: [Millis; 2],
-    round: u64,
+    /// The number of the leader rotation that the first entry of `slowest` belongs to.
+    measured_rotation: u64,
     timeouts: BTreeMap<ReplicaIndex, Verified<Timeout>>,
     /// The leaders that missed their last turn.
     silent: BTreeMap<ReplicaIndex, SilentLeader>,
@@ -96,7 +97,7 @@ impl Pacemaker {
             timer_started_at: None,
             previous_view_succeeded: false,
             slowest: [Millis::ZERO; 2],
-            round: 0,
+            measured_rotation: 0,
             timeouts: BTreeMap::new(),
             silent: BTreeMap::new(),
             skips_leader: false,
@@ -192,8 +193,8 @@ impl Pacemaker {
         let took = Millis::new(now.as_millis().saturating_sub(previous_start.as_millis()).max(1));
         let rotation = self.view.number() / self.size.replicas() as u64;
         let [slowest_in_current, slowest_in_previous] = &mut self.slowest;
-        if rotation != self.round {
-            self.round = rotation;
+        if rotation != self.measured_rotation {
+            self.measured_rotation = rotation;
             *slowest_in_previous = *slowest_in_current;
             *slowest_in_current = Millis::ZERO;
         }

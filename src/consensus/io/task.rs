@@ -73,9 +73,9 @@ async fn event_loop(
     opened: OpenedConsensus,
     links: LinkSender,
     mut inbox: LinkInbox,
-    ends: TaskChannels,
+    channels: TaskChannels,
 ) -> Result<(), JournalError> {
-    let TaskChannels { mut requests, events, status } = ends;
+    let TaskChannels { mut requests, events, status } = channels;
     inbox.set_priority_filter(is_priority_frame);
     inbox.set_batch_decoder(decode_batch);
     let mut task = ConsensusTask::new(opened, links, events.clone());

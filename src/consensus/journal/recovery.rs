@@ -235,10 +235,11 @@ fn was_durable(bytes: &[u8], salt: &Salt, sequence: u64) -> bool {
     })
 }
 
+/// Reads a whole segment into memory. A file that is longer than any segment can be is reported as damaged.
 fn read_segment_file<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, JournalOpenError> {
-    let bytes = disk.len(file)?;
-    match usize::try_from(bytes) {
-        Ok(whole) if bytes <= SEGMENT_BYTES => Ok(disk.read(file, 0, whole)?),
+    let file_bytes = disk.len(file)?;
+    match usize::try_from(file_bytes) {
+        Ok(length) if file_bytes <= SEGMENT_BYTES => Ok(disk.read(file, 0, length)?),
         Ok(_) | Err(_) => Err(JournalOpenError::Damaged {
             file: file.to_owned(),
             offset: SEGMENT_BYTES,

@@ -20,7 +20,8 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
-    /// Commits the next block of the chain.
+    /// Commits the next block of the chain: removes its commands from the mempool, appends a commit record to
+    /// the journal, and passes the block to the application.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) {
         self.pending.commit_block(block.payload());
         self.block_size_limit.record_commit();
@@ -36,10 +37,10 @@ where
 
     /// Sends a block request to the next peer if one is due. Ends the fetch once all its blocks have arrived.
     pub(super) fn request_blocks(&mut self, now: Millis) {
-        let arrived = self.fetch.target().is_some_and(|target| {
+        let has_all_blocks = self.fetch.target().is_some_and(|target| {
             target.get().height <= self.tree.committed_height() || self.has_blocks_for(target.get())
         });
-        if arrived {
+        if has_all_blocks {
             self.fetch.clear_target();
             return;
         }

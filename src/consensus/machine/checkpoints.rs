@@ -185,6 +185,7 @@ where
         let height = checkpoint.height();
         match asked {
             CatchUpRequest::Blocks(request) => {
+                // `record_response` uses up the request, so that only one response to it is accepted.
                 if !self.fetch.is_awaiting_response(from, &request) || !self.fetch.record_response(from) {
                     return Err(InputRejection::Unsolicited);
                 }

@@ -361,6 +361,8 @@ where
         result
     }
 
+    /// Passes a peer's message to its handler. Proposals, votes and the other messages of a specific protocol
+    /// go to [`Agreement::handle_statement`].
     fn handle_message(
         &mut self,
         now: Millis,

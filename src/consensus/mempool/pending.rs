@@ -96,7 +96,7 @@ struct SubmitterQueue {
 
 #[derive(Clone, Debug)]
 struct PendingCommand {
-    ticket: ArrivalNumber,
+    arrival_number: ArrivalNumber,
     class: CommandClass,
     bytes: usize,
     command: Command,
@@ -117,14 +117,14 @@ pub(crate) struct Mempool {
     turn: usize,
     /// The submitter whose commands are selected first for the next gossip message.
     gossip_turn: usize,
-    /// The arrival sequence numbers (tickets) of recently seen commands. A command that has a ticket but is
+    /// The arrival numbers of recently seen commands. A command that has one but is
     /// in no queue is committed.
     recent: RecentCommands,
     /// For each pending command, the peers that have reported it as committed.
     commit_reports: BTreeMap<ArrivalNumber, BTreeSet<ReplicaIndex>>,
     /// The size in bytes of the commands removed since the mempool was last compacted. Their memory may still
     /// be allocated, because they share buffers with pending commands.
-    released: usize,
+    released_bytes: usize,
 }
 
 impl Mempool {
@@ -135,7 +135,7 @@ impl Mempool {
             gossip_turn: 0,
             recent: RecentCommands::new(key),
             commit_reports: BTreeMap::new(),
-            released: 0,
+            released_bytes: 0,
         }
     }
 
@@ -173,7 +173,9 @@ impl Mempool {
 
     /// Returns the arrival sequence number of each submitter's newest pending command.
     pub(crate) fn newest_arrival_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, ArrivalNumber)> {
-        self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
+        self.queues
+            .iter()
+            .filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.arrival_number)))
     }
 
     /// Returns the total size of a submitter's pending commands up to arrival sequence number `through`. Each
@@ -181,7 +183,7 @@ impl Mempool {
     pub(crate) fn charged_bytes_through(&self, submitter: ReplicaIndex, through: ArrivalNumber) -> u64 {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries
-            .take_while(|entry| entry.ticket <= through)
+            .take_while(|entry| entry.arrival_number <= through)
             .map(|entry| entry.bytes.max(MIN_CHARGED_BYTES) as u64)
             .sum()
     }
@@ -215,7 +217,12 @@ impl Mempool {
             return MempoolAdmission::Full;
         }
         *usage = QuotaUsage { commands: usage.commands + 1, bytes: usage.bytes + bytes };
-        queue.entries.push_back(PendingCommand { ticket: self.recent.insert(digest), class, bytes, command });
+        queue.entries.push_back(PendingCommand {
+            arrival_number: self.recent.insert(digest),
+            class,
+            bytes,
+            command,
+        });
         MempoolAdmission::Waits
     }
 
@@ -269,9 +276,10 @@ impl Mempool {
         }
     }
 
-    fn position_of(&self, ticket: ArrivalNumber) -> Option<QueuePosition> {
+    fn position_of(&self, arrival_number: ArrivalNumber) -> Option<QueuePosition> {
         self.queues.iter().find_map(|(submitter, queue)| {
-            let index = queue.entries.binary_search_by_key(&ticket, |entry| entry.ticket).ok()?;
+            let index =
+                queue.entries.binary_search_by_key(&arrival_number, |entry| entry.arrival_number).ok()?;
             Some(QueuePosition { submitter: *submitter, index })
         })
     }
@@ -310,14 +318,19 @@ impl Mempool {
         })
     }
 
-    /// Records a peer's report that a command is committed. A pending command is removed once `enough` peers
-    /// have reported it.
-    pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
+    /// Records a peer's report that a command is committed. A pending command is removed once
+    /// `required_reporters` distinct peers have reported it.
+    pub(crate) fn record_commit_report(
+        &mut self,
+        digest: Digest,
+        reporter: ReplicaIndex,
+        required_reporters: usize,
+    ) {
         let Some(arrival_number) = self.recent.arrival_number(&digest) else { return };
         let Some(position) = self.position_of(arrival_number) else { return };
         let reporters = self.commit_reports.entry(arrival_number).or_default();
-        reporters.insert(by);
-        if reporters.len() >= enough {
+        reporters.insert(reporter);
+        if reporters.len() >= required_reporters {
             self.remove(position);
             let committed_blocks = 0;
             let committed_commands = 1;
@@ -351,15 +364,16 @@ impl Mempool {
         let class_usage = &mut usage[entry.class as usize];
         *class_usage =
             QuotaUsage { commands: class_usage.commands - 1, bytes: class_usage.bytes - entry.bytes };
-        self.commit_reports.remove(&entry.ticket);
-        self.released += page_memory_bytes(entry.bytes, 1);
+        self.commit_reports.remove(&entry.arrival_number);
+        // The command may share a buffer with others, so its memory is freed only by a later compaction.
+        self.released_bytes += page_memory_bytes(entry.bytes, 1);
     }
 
     /// Counts committed blocks and commands towards the deduplication window. Once enough bytes have been
     /// removed, also copies pending commands out of mostly committed batches, so that those can be freed.
     fn record_commits_and_compact(&mut self, blocks: u64, commands: usize) {
-        if self.released > COMPACTION_THRESHOLD_BYTES {
-            self.released = 0;
+        if self.released_bytes > COMPACTION_THRESHOLD_BYTES {
+            self.released_bytes = 0;
             for SubmitterQueue { entries, .. } in self.queues.values_mut() {
                 let mut commands: Vec<_> = entries.iter().map(|entry| entry.command.clone()).collect();
                 compact(&mut commands);
@@ -370,7 +384,7 @@ impl Mempool {
         self.recent.record_commits(
             blocks,
             commands,
-            waiting.map(|entry| (entry.command.digest(), entry.ticket)),
+            waiting.map(|entry| (entry.command.digest(), entry.arrival_number)),
         );
     }
 
@@ -379,7 +393,7 @@ impl Mempool {
         let mut arrival_numbers = Vec::new();
         for payload in payloads {
             for position in self.find_queue_positions(payload).filter_map(|(_, position)| position) {
-                arrival_numbers.push(self.queues[&position.submitter].entries[position.index].ticket);
+                arrival_numbers.push(self.queues[&position.submitter].entries[position.index].arrival_number);
             }
         }
         arrival_numbers.sort();
@@ -398,7 +412,7 @@ impl Mempool {
             only_submitter,
             first_submitter,
             MAX_BLOCK_COMMANDS,
-            |PendingCommand { ticket: arrival_number, command, .. }| {
+            |PendingCommand { arrival_number, command, .. }| {
                 if already_proposed.binary_search(arrival_number).is_ok() {
                     return SelectionDecision::Skip;
                 }

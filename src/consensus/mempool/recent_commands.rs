@@ -58,7 +58,7 @@ impl RecentCommands {
         if self.blocks >= DEDUP_WINDOW_BLOCKS || self.commands >= DEDUP_WINDOW_COMMANDS {
             std::mem::swap(&mut self.young, &mut self.old);
             self.young.clear();
-            waiting.for_each(|(digest, ticket)| self.young.insert(digest, ticket));
+            waiting.for_each(|(digest, arrival_number)| self.young.insert(digest, arrival_number));
             self.blocks = 0;
             self.commands = 0;
         }

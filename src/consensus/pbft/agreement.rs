@@ -156,11 +156,11 @@ impl Agreement for Machine<Pbft> {
         let view = self.protocol.target_view();
         let fairness = &self.protocol.fairness;
         // PBFT-V6: a forwarded command that waits behind this replica's own commands is not being censored.
-        let oldest = self
+        let oldest_commands = self
             .pending
             .oldest_command_per_submitter()
             .filter(|(submitter, _)| !fairness.is_queued_behind_own_commands(*submitter));
-        if let Some(progress) = self.protocol.timers.check_progress(now, view, oldest) {
+        if let Some(progress) = self.protocol.timers.check_progress(now, view, oldest_commands) {
             if progress.is_stuck {
                 self.resend_messages();
             }
@@ -324,6 +324,8 @@ impl Agreement for Machine<Pbft> {
         }
     }
 
+    /// Restores a block or one of this replica's PBFT messages from a journal record. Fails on any other
+    /// record.
     fn recover(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError> {
         match record {
             ConsensusRecord::Block(block) => {

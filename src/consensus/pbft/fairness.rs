@@ -24,10 +24,10 @@ struct BacklogWatch {
     /// The arrival sequence number of the newest command in the monitored backlog.
     through: ArrivalNumber,
     /// The committed height at which the primary last ordered a fair share of this submitter's pending
-    /// commands. `weight` is the size in bytes of the monitored commands that were still pending then, with
-    /// each counted as at least `MIN_CHARGED_BYTES`.
-    height: Height,
-    weight: u64,
+    /// commands. `start_bytes` is the size in bytes of the monitored commands that were still pending then,
+    /// with each counted as at least `MIN_CHARGED_BYTES`.
+    start_height: Height,
+    start_bytes: u64,
     is_underserved: bool,
     forwarded: Option<ForwardedCommands>,
 }
@@ -61,6 +61,7 @@ impl BacklogWatch {
     ) {
         let is_committed = |whose, through| pending.charged_bytes_through(whose, through) == 0;
         let Some(forwarded) = &mut self.forwarded else { return };
+        // `through` is the newest forwarded command, and `behind` the newest command of `me` ahead of it.
         if is_committed(submitter, forwarded.through) {
             self.forwarded = None;
         } else if forwarded.behind.is_none_or(|own_newest| is_committed(me, own_newest)) {
@@ -89,8 +90,8 @@ impl FairnessMonitor {
             let pending_bytes = |through| pending.charged_bytes_through(submitter, through);
             let start_watch = |through| BacklogWatch {
                 through,
-                height,
-                weight: pending_bytes(through),
+                start_height: height,
+                start_bytes: pending_bytes(through),
                 is_underserved: false,
                 forwarded: None,
             };
@@ -105,7 +106,7 @@ impl FairnessMonitor {
                 continue;
             }
             watch.update_forwarded(submitter, me, pending, now);
-            let BacklogWatch { height: start_height, weight: start_bytes, .. } = watch;
+            let BacklogWatch { start_height, start_bytes, .. } = watch;
             let blocks = height.number().saturating_sub(start_height.number()).max(1);
             let ordered_bytes = start_bytes - remaining_bytes;
             let watch = if ordered_bytes >= blocks.saturating_mul(fair_share) {
@@ -123,7 +124,7 @@ impl FairnessMonitor {
     /// record of each submitter's waiting commands is kept, so that a primary cannot erase it by making this
     /// replica lag.
     pub(super) fn skip_to(&mut self, height: Height) {
-        self.watches.values_mut().for_each(|watch| watch.height = height);
+        self.watches.values_mut().for_each(|watch| watch.start_height = height);
     }
 
     /// Returns the submitter whose pending commands this replica should forward to the primary next. Among
@@ -146,7 +147,7 @@ impl FairnessMonitor {
         forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
     }
 
-    /// Records that a submitter's commands up to sequence number `through` were forwarded to the primary.
+    /// Records that a submitter's commands up to the arrival number `through` were forwarded to the primary.
     /// `behind` is this replica's own newest command, which the primary will order first.
     pub(super) fn record_forwarded(
         &mut self,
@@ -156,6 +157,7 @@ impl FairnessMonitor {
         at: Millis,
     ) {
         if let Some(watch) = self.watches.get_mut(&submitter) {
+            // Submitters take turns at being forwarded, so remember when this one last had its turn.
             self.turns.insert(submitter, at);
             // A repeat updates only the time.
             let forwarded =

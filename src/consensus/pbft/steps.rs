@@ -91,11 +91,12 @@ impl Machine<Pbft> {
         if payload.is_empty() && !in_flight.is_empty() {
             return None;
         }
-        let link = self.parent_reference_at(parent_height)?;
-        Some(Arc::new(Block::new(self.protocol.view, self.me, link, payload)))
+        let parent_reference = self.parent_reference_at(parent_height)?;
+        Some(Arc::new(Block::new(self.protocol.view, self.me, parent_reference, payload)))
     }
 
-    /// Signs a vote, persists it and counts it.
+    /// Signs a prepare or commit vote, persists it and counts it. `record` wraps the vote in its journal
+    /// record. The caller broadcasts the returned vote.
     fn cast_vote(
         &mut self,
         kind: StatementKind,

@@ -26,7 +26,8 @@ use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
     /// Requests the next view, because nothing was committed in time. If an earlier request still lacks a
-    /// quorum, resends that request instead (rule PBFT-V1).
+    /// quorum, resends that request instead, so that this replica does not run ahead of its peers (rule
+    /// PBFT-V1).
     pub(super) fn give_up_on_view(&mut self, now: Millis) {
         self.observer.abandon_view(self.protocol.view, self.primary(self.protocol.view));
         let target = self.protocol.target_view();
@@ -116,8 +117,8 @@ impl Machine<Pbft> {
             && self.signer.last_signed_slot(StatementKind::ViewChange).view < view
     }
 
-    /// Returns this replica's view change message for a view that has not started yet. If a quorum of
-    /// non-binding view change requests triggered that message, their certificate comes first.
+    /// Returns this replica's view change message for a view that has not started yet, if there is one. If a
+    /// quorum of suspicions (non-binding requests for that view) triggered it, their certificate comes first.
     pub(super) fn own_view_change(&self) -> Vec<Message> {
         let mut messages = Vec::new();
         if let Some(change) = &self.protocol.last_view_change

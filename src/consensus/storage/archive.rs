@@ -263,6 +263,7 @@ fn read_block<D: Disk>(
             Ok(_) | Err(_) => Ok(None),
         },
         OUTLINE_ENTRY_KIND => read_outline_at(journal, location, &payload),
+        // The block is stored whole, as a consensus record.
         _ => match borsh::from_slice(&payload) {
             Ok(ConsensusRecord::Block(block)) => Ok(Some(block)),
             Ok(_) | Err(_) => Ok(None),

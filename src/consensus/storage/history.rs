@@ -144,14 +144,14 @@ impl<D: Disk> ConsensusHistory<D> {
         let protocol = config.committee.protocol();
         let mut replay = HistoryReplay::new(config);
         // The visitor cannot return an error, so keep the first one and skip the remaining entries.
-        let mut failed = None;
+        let mut first_error = None;
         let (journal, journal_summary) = Journal::open(disk, journal, |entry| {
-            if failed.is_none() {
-                failed = replay.replay_entry(&entry).err();
+            if first_error.is_none() {
+                first_error = replay.replay_entry(&entry).err();
             }
         })?;
-        if let Some(failed) = failed {
-            return Err(failed);
+        if let Some(first_error) = first_error {
+            return Err(first_error);
         }
         if replay.needs_checkpoint {
             // The journal's start is gone, and no complete checkpoint record replaces it.
@@ -364,8 +364,9 @@ impl<D: Disk> ConsensusHistory<D> {
             checkpoint,
             chunks,
             proofs,
-            is_sent: false,
+            was_requested_by_peer: false,
         });
+        // The application's records now live in the new checkpoint record, so their list changes.
         self.renumber_notes_after(staged);
         self.notes = notes;
         self.prune_old_segments()?;
@@ -381,8 +382,8 @@ impl<D: Disk> ConsensusHistory<D> {
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
-            let piece = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
-            let location = self.append_checkpoint_part(&piece)?;
+            let part = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
+            let location = self.append_checkpoint_part(&part)?;
             self.archive.move_block(&block, location);
         }
         Ok(())
@@ -451,7 +452,8 @@ impl<D: Disk> ConsensusHistory<D> {
             if self.application_needs_oldest_restart_point() && restart_points <= MAX_KEPT_CHECKPOINTS {
                 break;
             }
-            let peer_downloads_oldest = self.oldest_restart_record().is_some_and(|record| record.is_sent);
+            let peer_downloads_oldest =
+                self.oldest_restart_record().is_some_and(|record| record.was_requested_by_peer);
             if peer_downloads_oldest && restart_points <= MAX_CHECKPOINTS_DURING_TRANSFER {
                 self.retained_for_peers = restart_points - MIN_RESTART_POINTS;
                 break;
@@ -486,7 +488,7 @@ impl<D: Disk> ConsensusHistory<D> {
         self.drop_old_restart_points();
         // A peer must request chunks again before the next checkpoint to keep a snapshot retained.
         for record in &mut self.checkpoint_records {
-            record.is_sent = false;
+            record.was_requested_by_peer = false;
         }
         // The first block is still a restart point, so every segment is needed.
         if self.is_complete {
@@ -497,8 +499,8 @@ impl<D: Disk> ConsensusHistory<D> {
         match self.journal.remove_before(oldest.segment) {
             // Leftover segments only waste disk space. The next checkpoint retries the removal.
             Err(error @ JournalError::NotRemoved(_)) => {
-                let before = self.failed_removals.as_ref().map_or(0, |(times, _)| *times);
-                self.failed_removals = Some((before + 1, error));
+                let earlier_failures = self.failed_removals.as_ref().map_or(0, |(times, _)| *times);
+                self.failed_removals = Some((earlier_failures + 1, error));
                 Ok(())
             }
             removed => removed,
@@ -547,7 +549,7 @@ impl<D: Disk> ConsensusHistory<D> {
             return Ok(self.answer_for_missing_snapshot(request));
         };
         // This protects the snapshot from the next pruning.
-        record.is_sent = true;
+        record.was_requested_by_peer = true;
         let record = &*record;
         let mut chunks = Vec::new();
         let mut bytes = 0;
@@ -637,6 +639,7 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 }
 
+/// Reads one chunk of a snapshot from a checkpoint record. Returns `None` if the entry is not a chunk.
 fn read_chunk<D: Disk>(
     journal: &Journal<D>,
     location: EntryLocation,

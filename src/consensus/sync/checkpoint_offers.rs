@@ -37,9 +37,9 @@ impl CheckpointOffers {
         above: Height,
         one_honest: usize,
     ) -> Option<&Verified<StableCheckpoint>> {
-        let mut named: Vec<_> =
+        let mut offered: Vec<_> =
             self.by_peer.values().filter(|checkpoint| checkpoint.get().height() > above).collect();
-        named.sort_by_key(|checkpoint| Reverse(checkpoint.get().height()));
-        named.get(one_honest.checked_sub(1)?).copied()
+        offered.sort_by_key(|checkpoint| Reverse(checkpoint.get().height()));
+        offered.get(one_honest.checked_sub(1)?).copied()
     }
 }

@@ -23,11 +23,11 @@ pub(crate) type CertifiedBlock = (Arc<Block>, Verified<QuorumCertificate>);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BlockFetcher {
-    wanted: Option<ActiveFetch>,
+    active: Option<ActiveFetch>,
     /// The peer that was most recently asked for blocks. It is kept when a new fetch starts, as is the
-    /// per-peer backoff in `misses`.
+    /// per-peer backoff in `backoffs`.
     last_asked: Option<ReplicaIndex>,
-    misses: BTreeMap<ReplicaIndex, FetchBackoff>,
+    backoffs: BTreeMap<ReplicaIndex, FetchBackoff>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,7 +67,7 @@ struct PendingBlockRequest {
 struct OutstandingBlockRequests {
     newest: BlockRequest,
     /// The number of requests that the peer has not answered.
-    answers: u32,
+    unanswered: u32,
 }
 
 /// Returns the next of `peers` after `last_asked`, in round-robin order, that is not in backoff. Each peer
@@ -94,15 +94,15 @@ fn choose_next_peer(
 impl BlockFetcher {
     /// Sets the fetch target to this certified block, unless the current target is at least as high.
     pub(crate) fn set_target(&mut self, target: &Verified<QuorumCertificate>) {
-        match &mut self.wanted {
+        match &mut self.active {
             // Keep the pending request and its deadline. Otherwise an unresponsive peer would be asked
             // forever while new certificates keep arriving.
-            Some(wanted) if target_slot(&wanted.target) < target_slot(target) => {
-                wanted.target = target.clone();
+            Some(active) if target_slot(&active.target) < target_slot(target) => {
+                active.target = target.clone();
             }
             Some(_) => {}
             None => {
-                self.wanted = Some(ActiveFetch {
+                self.active = Some(ActiveFetch {
                     target: target.clone(),
                     awaited: None,
                     outstanding: BTreeMap::new(),
@@ -116,11 +116,11 @@ impl BlockFetcher {
 
     /// Returns the certificate of the block that is being fetched.
     pub(crate) fn target(&self) -> Option<&Verified<QuorumCertificate>> {
-        self.wanted.as_ref().map(|wanted| &wanted.target)
+        self.active.as_ref().map(|active| &active.target)
     }
 
     pub(crate) fn clear_target(&mut self) {
-        self.wanted = None;
+        self.active = None;
     }
 
     /// Returns the next request for blocks above `committed` and the peer to send it to, if a request is due.
@@ -132,61 +132,60 @@ impl BlockFetcher {
         committed: Height,
         now: Millis,
     ) -> Option<(ReplicaIndex, BlockRequest)> {
-        let wanted = self.wanted.as_ref()?;
-        match wanted.awaited {
+        let active = self.active.as_ref()?;
+        match active.awaited {
             Some(awaited) if awaited.deadline > now => return None,
             // The deadline has passed without a response.
             Some(PendingBlockRequest { peer, answered: false, .. }) => self.record_failed_request(peer),
             Some(_) | None => {}
         }
-        let wanted = self.wanted.as_mut()?;
-        let target = wanted.target.get();
+        let active = self.active.as_mut()?;
+        let target = active.target.get();
         let signers: Vec<_> =
             target.signatures.iter().map(|(signer, _)| *signer).filter(|signer| *signer != me).collect();
         let passes_over_peers =
-            u32::try_from(wanted.requests_without_progress / signers.len().max(1)).unwrap_or(u32::MAX);
-        let peer = choose_next_peer(signers, self.last_asked, &mut self.misses)?;
+            u32::try_from(active.requests_without_progress / signers.len().max(1)).unwrap_or(u32::MAX);
+        let peer = choose_next_peer(signers, self.last_asked, &mut self.backoffs)?;
         self.last_asked = Some(peer);
         // Continue above the blocks already received, even if none is committed yet. A block is committed by
         // its certified child, which may not fit into the same response. If the received blocks already reach
         // the target's height, they are on another fork, so start again from the committed height.
-        let reached = wanted.reached.filter(|reached| *reached < target.height);
+        let reached = active.reached.filter(|reached| *reached < target.height);
         let above = reached.unwrap_or_default().max(committed);
         let request = BlockRequest { target: target.block, target_height: target.height, above };
 
         // CONS-F2: the deadline doubles with each fruitless pass over the peers, in case the network is slow.
         let timeout = FETCH_DEADLINE.times(1 << passes_over_peers.min(MAX_FETCH_DOUBLINGS));
-        wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(timeout) });
+        active.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(timeout) });
         // A late response to an earlier request is still accepted, so count the requests to each peer.
         let unanswered =
-            wanted.outstanding.get(&peer).map_or(0, |outstanding| outstanding.answers).saturating_add(1);
-        wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers: unanswered });
-        wanted.requests_without_progress += 1;
+            active.outstanding.get(&peer).map_or(0, |outstanding| outstanding.unanswered).saturating_add(1);
+        active.outstanding.insert(peer, OutstandingBlockRequests { newest: request, unanswered });
+        active.requests_without_progress += 1;
         Some((peer, request))
     }
 
     /// Records that a peer did not respond in time, or that its response was useless.
     pub(crate) fn record_failed_request(&mut self, peer: ReplicaIndex) {
-        let misses = self.misses.entry(peer).or_default();
-        misses.in_a_row = MAX_CONSECUTIVE_MISSES.min(misses.in_a_row + 1);
+        let backoff = self.backoffs.entry(peer).or_default();
+        backoff.in_a_row = MAX_CONSECUTIVE_MISSES.min(backoff.in_a_row + 1);
         // The first miss has no penalty, because an honest peer rate-limits its responses and ignores
         // requests that come too soon.
-        misses.turns_to_skip = (1 << (misses.in_a_row - 1)) - 1;
+        backoff.turns_to_skip = (1 << (backoff.in_a_row - 1)) - 1;
     }
 
     /// Records a peer's response to a block request, and returns whether a request to that peer was
     /// outstanding. Only one response is accepted per request.
     pub(crate) fn record_response(&mut self, from: ReplicaIndex) -> bool {
-        let Some(wanted) = &mut self.wanted else { return false };
-        let Some(OutstandingBlockRequests { answers: unanswered, .. }) = wanted.outstanding.get_mut(&from)
-        else {
+        let Some(active) = &mut self.active else { return false };
+        let Some(OutstandingBlockRequests { unanswered, .. }) = active.outstanding.get_mut(&from) else {
             return false;
         };
         if *unanswered == 0 {
             return false;
         }
         *unanswered -= 1;
-        if let Some(awaited) = wanted.awaited.as_mut().filter(|awaited| awaited.peer == from) {
+        if let Some(awaited) = active.awaited.as_mut().filter(|awaited| awaited.peer == from) {
             awaited.answered = true;
         }
         true
@@ -194,32 +193,32 @@ impl BlockFetcher {
 
     /// Returns whether `request` is the latest request to this peer and a response is still outstanding.
     pub(crate) fn is_awaiting_response(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
-        let outstanding = self.wanted.as_ref().and_then(|wanted| wanted.outstanding.get(&from));
-        outstanding.is_some_and(|outstanding| outstanding.answers > 0 && outstanding.newest == *request)
+        let outstanding = self.active.as_ref().and_then(|active| active.outstanding.get(&from));
+        outstanding.is_some_and(|outstanding| outstanding.unanswered > 0 && outstanding.newest == *request)
     }
 
     /// Records that a peer delivered missing blocks up to height `reached`, so that the next peer is asked
     /// for the rest immediately. Peers rotate, so a slow one cannot set the pace.
     pub(crate) fn record_progress(&mut self, from: ReplicaIndex, reached: Height) {
-        self.misses.remove(&from);
-        if let Some(wanted) = self.wanted.as_mut() {
-            wanted.awaited = None;
-            wanted.requests_without_progress = 0;
-            wanted.reached = Some(reached);
-            wanted.offers.withdraw_offer(from);
+        self.backoffs.remove(&from);
+        if let Some(active) = self.active.as_mut() {
+            active.awaited = None;
+            active.requests_without_progress = 0;
+            active.reached = Some(reached);
+            active.offers.withdraw_offer(from);
         }
     }
 
-    /// Records a response that contained only blocks that this replica already has. `leads_to` is the height
-    /// of the response's last block. If no earlier response reached that height, the next request asks for
-    /// the blocks above it.
-    pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
-        let Some(wanted) = self.wanted.as_mut() else { return };
+    /// Records a response that contained only blocks that this replica already has. `last_height` is the
+    /// height of the response's last block. If no earlier response reached that height, the next request asks
+    /// for the blocks above it.
+    pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, last_height: Option<Height>) {
+        let Some(active) = self.active.as_mut() else { return };
         let reaches_further =
-            leads_to.is_some_and(|height| wanted.reached.is_none_or(|reached| height > reached));
+            last_height.is_some_and(|height| active.reached.is_none_or(|reached| height > reached));
         if reaches_further {
-            wanted.reached = leads_to;
-        } else if wanted.awaited.is_some_and(|awaited| awaited.peer == from) {
+            active.reached = last_height;
+        } else if active.awaited.is_some_and(|awaited| awaited.peer == from) {
             // Only penalize the latest request. Another peer may have overtaken a late response, and its
             // sender was already charged a miss.
             self.record_failed_request(from);
@@ -230,8 +229,8 @@ impl BlockFetcher {
     /// may be on the wrong fork, so the next request starts from the newest committed block again.
     pub(crate) fn record_invalid_chain(&mut self, from: ReplicaIndex) {
         self.record_failed_request(from);
-        if let Some(wanted) = self.wanted.as_mut() {
-            wanted.reached = None;
+        if let Some(active) = self.active.as_mut() {
+            active.reached = None;
         }
     }
 
@@ -245,14 +244,14 @@ impl BlockFetcher {
         committed: Height,
         one_honest: usize,
     ) -> Option<Verified<StableCheckpoint>> {
-        let offers = &mut self.wanted.as_mut()?.offers;
+        let offers = &mut self.active.as_mut()?.offers;
         offers.record_offer(from, checkpoint);
         offers.highest_trusted_checkpoint(committed, one_honest).cloned()
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        let wanted = self.wanted.as_ref()?;
-        wanted.awaited.map(|awaited| awaited.deadline)
+        let active = self.active.as_ref()?;
+        active.awaited.map(|awaited| awaited.deadline)
     }
 }
 

@@ -50,17 +50,17 @@ impl RateLimiter {
         &mut self,
         now: Millis,
         to: ReplicaIndex,
-        answer: ResponseKind,
+        kind: ResponseKind,
         bytes: usize,
     ) {
-        let min_interval = match answer {
+        let min_interval = match kind {
             ResponseKind::Certificates | ResponseKind::Committed | ResponseKind::Checkpoint => {
                 STALE_ANSWER_INTERVAL
             }
             ResponseKind::Blocks | ResponseKind::Chunks => FETCH_ANSWER_INTERVAL,
         };
         let transfer_time = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
-        let allowed_at = self.0.entry(to).or_default().entry(answer).or_default();
+        let allowed_at = self.0.entry(to).or_default().entry(kind).or_default();
         // Each response delays the next by its transfer time at the permitted rate, or by the minimum
         // interval.
         *allowed_at = now.max(*allowed_at).plus(transfer_time.max(min_interval));
@@ -72,12 +72,12 @@ impl RateLimiter {
         &mut self,
         now: Millis,
         to: ReplicaIndex,
-        answer: ResponseKind,
+        kind: ResponseKind,
         bytes: usize,
     ) -> bool {
-        let allowed = self.allows_response(now, to, answer);
+        let allowed = self.allows_response(now, to, kind);
         if allowed {
-            self.record_response(now, to, answer, bytes);
+            self.record_response(now, to, kind, bytes);
         }
         allowed
     }

@@ -30,7 +30,7 @@ pub struct TransferProgress {
 pub(crate) struct StateTransfer {
     me: ReplicaIndex,
     size: CommitteeSize,
-    target: Option<SnapshotDownload>,
+    download: Option<SnapshotDownload>,
 }
 
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub(crate) enum ChunkResponseOutcome {
 
 impl StateTransfer {
     pub(crate) const fn new(me: ReplicaIndex, size: CommitteeSize) -> Self {
-        Self { me, size, target: None }
+        Self { me, size, download: None }
     }
 
     /// Starts downloading this checkpoint's snapshot, unless a transfer is already in progress.
@@ -90,32 +90,33 @@ impl StateTransfer {
         checkpoint: Verified<StableCheckpoint>,
         replaces_diverged_state: bool,
     ) {
-        if self.target.is_none() {
-            self.target = Some(SnapshotDownload::new(checkpoint, replaces_diverged_state));
+        if self.download.is_none() {
+            self.download = Some(SnapshotDownload::new(checkpoint, replaces_diverged_state));
         }
     }
 
-    /// Cancels the transfer if the replica has already passed its checkpoint by other means.
+    /// Cancels the transfer if the replica has already passed its checkpoint by other means. `committed` is
+    /// the height of its newest committed block, and `stable` that of its newest stable checkpoint.
     pub(crate) fn cancel_if_obsolete(&mut self, committed: Height, stable: Height) {
-        let overtaken = self.target.as_ref().is_some_and(|target| {
-            let height = target.checkpoint.get().height();
+        let is_obsolete = self.download.as_ref().is_some_and(|download| {
+            let height = download.checkpoint.get().height();
             // Committing the height is not enough if the local state is wrong and must be replaced.
-            height <= stable || (height <= committed && !target.replaces_diverged_state)
+            height <= stable || (height <= committed && !download.replaces_diverged_state)
         });
-        if overtaken {
-            self.target = None;
+        if is_obsolete {
+            self.download = None;
         }
     }
 
     /// Returns how much of the snapshot has been downloaded, or `None` if no transfer is running.
     pub(crate) fn progress(&self) -> Option<TransferProgress> {
-        let target = self.target.as_ref()?;
-        let received_chunks = target.chunks.iter().flatten().count();
+        let download = self.download.as_ref()?;
+        let received_chunks = download.chunks.iter().flatten().count();
         Some(TransferProgress {
-            height: target.checkpoint.get().height(),
+            height: download.checkpoint.get().height(),
             here: u32::try_from(received_chunks).unwrap_or(u32::MAX),
-            chunks: target.checkpoint.get().checkpoint().state.chunk_count(),
-            from: target.asked_last,
+            chunks: download.checkpoint.get().checkpoint().state.chunk_count(),
+            from: download.asked_last,
         })
     }
 
@@ -123,31 +124,31 @@ impl StateTransfer {
     pub(crate) fn next_request(&mut self, now: Millis) -> Option<(ReplicaIndex, ChunkRequest)> {
         let me = self.me;
         let size = self.size;
-        let target = self.target.as_mut()?;
-        match target.awaited {
+        let download = self.download.as_mut()?;
+        match download.awaited {
             Some(awaited) if awaited.deadline > now => return None,
             // The peer did not respond in time.
-            Some(awaited) => target.peers.entry(awaited.peer).or_default().failures += 1,
+            Some(awaited) => download.peers.entry(awaited.peer).or_default().failures += 1,
             None => {}
         }
-        let first_missing = target.chunks.iter().position(Option::is_none)?;
+        let first_missing = download.chunks.iter().position(Option::is_none)?;
         let replicas =
             (0..size.replicas()).filter_map(|index| u16::try_from(index).ok()).map(ReplicaIndex::new);
-        let stats = |peer: &ReplicaIndex| target.peers.get(peer).copied().unwrap_or_default();
+        let stats = |peer: &ReplicaIndex| download.peers.get(peer).copied().unwrap_or_default();
         // Ask the peer with the fewest failures, and among those the one that was asked least often.
         let peer = replicas.filter(|peer| *peer != me).min_by_key(|peer| (stats(peer), *peer))?;
-        target.peers.entry(peer).or_default().asked += 1;
-        target.asked_last = Some(peer);
-        let checkpoint = target.checkpoint.get().checkpoint();
+        download.peers.entry(peer).or_default().asked += 1;
+        download.asked_last = Some(peer);
+        let checkpoint = download.checkpoint.get().checkpoint();
         let first = u32::try_from(first_missing).ok()?;
         let request = ChunkRequest { height: checkpoint.height, root: checkpoint.state.root(), first };
-        target.awaited = Some(PendingChunkRequest { peer, deadline: now.plus(TRANSFER_DEADLINE) });
-        target.open_requests.insert(peer, request);
+        download.awaited = Some(PendingChunkRequest { peer, deadline: now.plus(TRANSFER_DEADLINE) });
+        download.open_requests.insert(peer, request);
         Some((peer, request))
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        self.target.as_ref()?.awaited.map(|awaited| awaited.deadline)
+        self.download.as_ref()?.awaited.map(|awaited| awaited.deadline)
     }
 
     /// Verifies and stores the snapshot chunks in a peer's response. If any of them was missing, the next
@@ -157,32 +158,33 @@ impl StateTransfer {
         from: ReplicaIndex,
         answer: ChunkResponse,
     ) -> ChunkResponseOutcome {
-        let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
-        let checkpoint = *target.checkpoint.get().checkpoint();
+        let Some(download) = self.download.as_mut() else { return ChunkResponseOutcome::Unsolicited };
+        let checkpoint = *download.checkpoint.get().checkpoint();
         let is_for_this_snapshot =
             answer.height == checkpoint.height && answer.root == checkpoint.state.root();
-        if !is_for_this_snapshot || !target.peers.contains_key(&from) {
+        // `download.peers` lists the peers that were asked for this snapshot.
+        if !is_for_this_snapshot || !download.peers.contains_key(&from) {
             return ChunkResponseOutcome::Unsolicited;
         }
 
         let mut outcome = ChunkResponseOutcome::NothingNew;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(index) = answer.first.checked_add(offset) else { break };
-            let slot = usize::try_from(index).ok().and_then(|index| target.chunks.get_mut(index));
+            let slot = usize::try_from(index).ok().and_then(|index| download.chunks.get_mut(index));
             // Skip chunks that are out of range or already stored.
             let Some(slot) = slot.filter(|slot| slot.is_none()) else { continue };
             if !chunk.is_chunk_of(&checkpoint.state, index) {
-                target.peers.entry(from).or_default().failures += 1;
+                download.peers.entry(from).or_default().failures += 1;
                 return ChunkResponseOutcome::InvalidProof;
             }
             *slot = Some(chunk.bytes);
             outcome = ChunkResponseOutcome::Stored;
         }
         if outcome == ChunkResponseOutcome::Stored {
-            target.awaited = None;
-            target.open_requests.remove(&from);
+            download.awaited = None;
+            download.open_requests.remove(&from);
             // The peer still has this snapshot, so its offer of a newer one no longer counts.
-            target.offers.withdraw_offer(from);
+            download.offers.withdraw_offer(from);
         }
         outcome
     }
@@ -194,10 +196,10 @@ impl StateTransfer {
         from: ReplicaIndex,
         request: &ChunkRequest,
     ) -> bool {
-        let Some(target) = &mut self.target else { return false };
-        let is_open = target.open_requests.get(&from) == Some(request);
+        let Some(download) = &mut self.download else { return false };
+        let is_open = download.open_requests.get(&from) == Some(request);
         if is_open {
-            target.open_requests.remove(&from);
+            download.open_requests.remove(&from);
         }
         is_open
     }
@@ -206,26 +208,26 @@ impl StateTransfer {
     /// instead. Once f + 1 peers have offered one, the download switches to a newer checkpoint. The offers
     /// are kept after the switch, because that checkpoint may have been pruned too.
     pub(crate) fn record_pruned(&mut self, from: ReplicaIndex, newer: &Verified<StableCheckpoint>) {
-        let Some(target) = self.target.as_mut() else { return };
-        target.offers.record_offer(from, newer.clone());
-        let height = target.checkpoint.get().height();
+        let Some(download) = self.download.as_mut() else { return };
+        download.offers.record_offer(from, newer.clone());
+        let height = download.checkpoint.get().height();
         if let Some(newer) =
-            target.offers.highest_trusted_checkpoint(height, self.size.weak_quorum()).cloned()
+            download.offers.highest_trusted_checkpoint(height, self.size.weak_quorum()).cloned()
         {
-            let offers = std::mem::take(&mut target.offers);
-            *target =
-                SnapshotDownload { offers, ..SnapshotDownload::new(newer, target.replaces_diverged_state) };
+            let offers = std::mem::take(&mut download.offers);
+            *download =
+                SnapshotDownload { offers, ..SnapshotDownload::new(newer, download.replaces_diverged_state) };
         }
     }
 
     /// Returns the snapshot and ends the transfer, once all chunks have been received.
     pub(crate) fn take_completed_snapshot(&mut self) -> Option<(Verified<StableCheckpoint>, StateSnapshot)> {
-        let target = self.target.as_ref()?;
-        let chunks: Vec<_> = target.chunks.iter().flatten().cloned().collect();
-        if chunks.len() < target.chunks.len() {
+        let download = self.download.as_ref()?;
+        let chunks: Vec<_> = download.chunks.iter().flatten().cloned().collect();
+        if chunks.len() < download.chunks.len() {
             return None;
         }
-        let checkpoint = self.target.take()?.checkpoint;
+        let checkpoint = self.download.take()?.checkpoint;
         let snapshot = StateSnapshot::from_chunks(chunks).ok()?;
         // Every chunk has been verified, so the ID can only differ if a quorum signed the wrong byte count.
         (snapshot.id() == checkpoint.get().checkpoint().state).then_some((checkpoint, snapshot))

@@ -45,7 +45,9 @@ impl<D: Disk> ConsensusTask<D> {
         Ok(())
     }
 
-    /// Installs a checkpoint fetched from peers and resets the application to it.
+    /// Installs a checkpoint fetched from peers and resets the application to it. `restated` is the consensus
+    /// state to write to the journal with it. The application is reset even if no checkpoint record could be
+    /// written.
     pub(super) fn install_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -66,11 +68,11 @@ impl<D: Disk> ConsensusTask<D> {
     /// Resets the application to a checkpoint, then redelivers the blocks above it that this replica has
     /// already committed.
     fn reset_application_to(&mut self, checkpoint: StableCheckpoint, snapshot: StateSnapshot) {
-        let above = self.history.read_all_blocks_above(checkpoint.height());
+        let later_blocks = self.history.read_all_blocks_above(checkpoint.height());
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Installed { checkpoint, snapshot }));
-        match above {
-            Ok(above) => {
-                let redelivered = above
+        match later_blocks {
+            Ok(later_blocks) => {
+                let redelivered = later_blocks
                     .into_iter()
                     .map(|committed| PendingOutput::Event(ConsensusEvent::Committed(committed)));
                 self.pending_outputs.extend(redelivered);

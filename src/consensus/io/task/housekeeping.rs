@@ -40,6 +40,7 @@ impl<D: Disk> ConsensusTask<D> {
         self.status.transfer = self.core.transfer_progress();
         self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
         self.status.backlog = self.backlog.len();
+        // The core counts the messages that reach it, and `self.refused` those that were rejected earlier.
         self.status.observed = self.core.conduct_counts().iter().chain(self.refused.iter()).collect();
         self.status.not_voting = self.core.non_voting_peers(now);
         self.status.sent_bytes = peers.iter().map(|peer| (peer.peer, peer.sent_bytes)).collect();
@@ -61,6 +62,7 @@ impl<D: Disk> ConsensusTask<D> {
     pub(super) fn handle_key_in_use_reports(&mut self, reporters: Vec<ReplicaIndex>) {
         // Fewer than f + 1 reports could all be false.
         let includes_honest_peer = reporters.len() >= self.one_honest;
+        // `key_in_use` keeps the longest list of reporters so far.
         let has_more_reporters = reporters.len() > self.status.key_in_use.len();
         if !includes_honest_peer || !has_more_reporters {
             return;

@@ -47,7 +47,8 @@ impl<D: Disk> ConsensusTask<D> {
     pub(super) fn collect_outputs(&mut self) -> Result<(), JournalError> {
         if self.has_new_commands {
             self.has_new_commands = false;
-            // No more commands are ready, so let the core act on those that are queued.
+            // Submitted commands were only queued in the core. No more are ready, so `Seal` lets it act on
+            // them.
             self.pass_local_input_to_core(Input::Seal);
         }
         while let Some(output) = self.core.poll_output() {
@@ -101,6 +102,8 @@ impl<D: Disk> ConsensusTask<D> {
         self.history.append(record)
     }
 
+    /// Sends a peer the blocks or chunks that were read from the journal for its request. If the read failed,
+    /// the peer gets no response, and asks another replica after its deadline.
     fn send_journal_response(&mut self, to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) {
         match answer {
             Ok(answer) => {

@@ -22,9 +22,9 @@ impl<D: Disk> ConsensusTask<D> {
         first: ConsensusRequest,
         requests: &mut mpsc::Receiver<ConsensusRequest>,
     ) -> Result<(), JournalError> {
-        let waiting = std::iter::from_fn(|| requests.try_recv().ok());
+        let queued_requests = std::iter::from_fn(|| requests.try_recv().ok());
         // One batch holds at most this many commands.
-        for request in [first].into_iter().chain(waiting).take(MAX_GOSSIP_COMMANDS) {
+        for request in [first].into_iter().chain(queued_requests).take(MAX_GOSSIP_COMMANDS) {
             let is_command = matches!(request, ConsensusRequest::Submit { .. });
             self.serve_request(request)?;
             if !is_command {
@@ -100,6 +100,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.handle_reconnect(peer);
                 }
             }
+            // The application still needs these blocks, so they must not be pruned from the journal.
             ConsensusRequest::KeepAbove(height) => self.history.retain_blocks_above(height),
             ConsensusRequest::ReadBase { for_height, answer } => {
                 // Ignore the error if the requester has dropped its receiver.

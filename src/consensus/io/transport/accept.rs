@@ -76,6 +76,7 @@ pub(super) async fn accept_all(
             oldest.task.abort();
             shared.record_refusal(&LinkError::HandshakeTimeout);
         }
+        // The connection's task sets this once its handshake has ended.
         let done = Arc::new(AtomicBool::new(false));
         let task = connections.spawn(handle_connection(
             Arc::clone(&shared),
@@ -228,6 +229,7 @@ impl InboundConnection {
                     pushed.map_err(|InboxClosedError| LinkError::ShutDown)
                 }
                 LinkFrame::Ping { number } => self.send_pong(number, shared).await,
+                // After the handshake, the dialling side sends only data and pings.
                 LinkFrame::Hello(_) | LinkFrame::Pong { .. } | LinkFrame::Ended(_) => {
                     Err(FrameError::Unexpected.into())
                 }

@@ -49,7 +49,7 @@ pub(super) async fn keep_connected(
     mut closing: watch::Receiver<bool>,
 ) {
     let Some(peer) = shared.peer(target.index) else { return };
-    let mut delay = INITIAL_BACKOFF;
+    let mut backoff = INITIAL_BACKOFF;
     let mut unreachable_since = Instant::now();
     loop {
         let connecting = timeout(HANDSHAKE_TIMEOUT, OutboundConnection::open(&shared, &target));
@@ -66,7 +66,7 @@ pub(super) async fn keep_connected(
                 // A peer that accepts and closes immediately must not be redialled in a tight loop.
                 let has_lasted = connected_at.elapsed() >= MAX_BACKOFF;
                 if has_lasted {
-                    delay = INITIAL_BACKOFF;
+                    backoff = INITIAL_BACKOFF;
                 }
                 ended
             }
@@ -83,10 +83,10 @@ pub(super) async fn keep_connected(
             peer.drop_queued_frames();
         }
         tokio::select! {
-            () = sleep(add_jitter(delay)) => {}
+            () = sleep(add_jitter(backoff)) => {}
             () = wait_for_shutdown(&mut closing) => return,
         }
-        delay = (delay * 2).min(MAX_BACKOFF);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -177,7 +177,7 @@ impl OutboundConnection {
             let step = tokio::select! {
                 biased;
                 frame = self.reader.next(&mut self.stream) => match frame {
-                    Ok(frame) => self.handle_frame(peer, &frame),
+                    Ok(frame) => self.handle_pong(peer, &frame),
                     Err(error) => Err(error),
                 },
                 () = wait_for_shutdown(closing) => {
@@ -195,7 +195,7 @@ impl OutboundConnection {
     }
 
     /// Handles a pong, and updates the peer's round-trip time and clock offset.
-    fn handle_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
+    fn handle_pong(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
         let ping = self.ping.take();
         // The only frame that a peer may send on this connection is the response to the outstanding ping.
         let LinkFrame::Pong { number, time } = frame else { return Err(FrameError::Unexpected.into()) };
@@ -267,6 +267,7 @@ impl OutboundConnection {
         Ok(timeout(self.idle_timeout, self.stream.flush()).await.map_err(|_| LinkError::Silent)??)
     }
 
+    /// Writes all queued frames, and then closes the connection without losing any of them.
     async fn flush_and_close(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
         while !lock(&peer.outbox).is_empty() {
             self.write_batch(peer).await?;

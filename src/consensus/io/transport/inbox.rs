@@ -165,13 +165,14 @@ impl InboxSender {
                 if queues.reader_is_gone {
                     return Err(InboxClosedError);
                 }
-                let is_priority = queues.is_priority;
+                let priority_filter = queues.is_priority;
                 let queue = &mut queues.peers[from.as_usize()];
                 if queue.has_capacity_for(&inbound) {
-                    queue.enqueue(inbound, is_priority);
+                    queue.enqueue(inbound, priority_filter);
                     break;
                 }
             }
+            // The queue is full. Wait without holding the lock, so that the reader can drain it.
             self.capacity_freed[from.as_usize()].notified().await;
         }
         self.arrived.notify_one();

@@ -50,7 +50,7 @@ pub(super) struct StoredCheckpointRecord {
     /// The Merkle tree from which the chunks' inclusion proofs are built.
     pub(super) proofs: ProofTree,
     /// Whether a peer has requested chunks of this snapshot since the newest checkpoint record was written.
-    pub(super) is_sent: bool,
+    pub(super) was_requested_by_peer: bool,
 }
 
 /// The state accumulated while a journal is replayed.
@@ -112,8 +112,8 @@ impl HistoryReplay {
         }
         match entry.kind {
             CHECKPOINT_ENTRY_KIND => {
-                let piece = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
-                return self.replay_checkpoint_part(piece, entry.location);
+                let part = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
+                return self.replay_checkpoint_part(part, entry.location);
             }
             // A checkpoint record starts a segment, so no later outline refers to a skipped batch (EARLY-3).
             APPLICATION_ENTRY_KIND | BATCH_ENTRY_KIND | CONSENSUS_ENTRY_KIND | OUTLINE_ENTRY_KIND
@@ -167,10 +167,10 @@ impl HistoryReplay {
     /// Adds one entry to the checkpoint record that is being read, and applies the record at its last entry.
     fn replay_checkpoint_part(
         &mut self,
-        piece: CheckpointRecordPart,
+        part: CheckpointRecordPart,
         location: EntryLocation,
     ) -> Result<(), HistoryOpenError> {
-        if let CheckpointRecordPart::Begin(checkpoint) = piece {
+        if let CheckpointRecordPart::Begin(checkpoint) = part {
             self.partial_record = Some(PartialCheckpointRecord {
                 segment: location.segment(),
                 checkpoint,
@@ -184,8 +184,8 @@ impl HistoryReplay {
         }
         // The start of this checkpoint record may have been removed.
         let Some(record) = &mut self.partial_record else { return Ok(()) };
-        match piece {
-            CheckpointRecordPart::Begin(_) => {}
+        match part {
+            CheckpointRecordPart::Begin(_) => {} // Handled above.
             CheckpointRecordPart::Chunk(chunk) => {
                 record.chunks.push(location);
                 record.leaves.push(leaf_hash(&chunk));
@@ -211,6 +211,7 @@ impl HistoryReplay {
         self.archive.resume_index_after(checkpoint.height());
         let mut recovered_blocks = Vec::with_capacity(blocks.len());
         for (block, certificate, location) in blocks {
+            // Only committed blocks have a certificate.
             self.archive.restore_block(&block, certificate.is_some(), location);
             recovered_blocks.push((block, certificate));
         }
@@ -225,7 +226,7 @@ impl HistoryReplay {
             checkpoint,
             chunks,
             proofs,
-            is_sent: false,
+            was_requested_by_peer: false,
         });
         // The record holds a copy of each earlier application record that is still needed.
         self.notes = notes;
