@@ -40,12 +40,12 @@ impl AbsenceDetector {
     ) -> Option<DetectedSymptom> {
         match reading {
             IndicatorReading::NoSamples { .. } => {
-                let proven = self.check_silence(moment, reading);
+                let absence_in_window = self.check_silence(moment, reading);
                 // An absence that is already active keeps its start time.
-                self.active = self.active.or(proven);
+                self.active = self.active.or(absence_in_window);
                 // ANA-A5: from rules 3 on, each window must prove the silence again, because the source may
                 // have recovered during a window with unknown content.
-                if proven.is_none() && moment.rules.absence_is_proven_again() {
+                if absence_in_window.is_none() && moment.rules.absence_is_proven_again() {
                     return None;
                 }
             }
@@ -67,7 +67,9 @@ impl AbsenceDetector {
         !awaits_new_proof
     }
 
-    /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).
+    /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3). The
+    /// policy sets that limit in thousandths of the series' learned interval between samples, and the finding
+    /// reports it as `against`.
     fn check_silence(&self, moment: WindowContext, reading: IndicatorReading) -> Option<DetectedSymptom> {
         let window_end = moment.window_end();
         let (since, allowed_us) = reading.detect_absence(window_end, self.after_milli_intervals)?;

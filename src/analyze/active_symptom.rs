@@ -39,8 +39,8 @@ impl ActiveSymptom {
         // ANA-T2: the hold time is measured in event time, so a window that closes late does not change it.
         let started = symptom.started_at(moment);
         // From rules 4 on, a value from before the start never completes a hold time, even one of zero.
-        let is_measured = measured >= started || !moment.rules.completes_holds_with_samples();
-        symptom.is_past_hold |= is_measured && measured.since(started) >= hold;
+        let can_complete_hold = measured >= started || !moment.rules.completes_holds_with_samples();
+        symptom.is_past_hold |= can_complete_hold && measured.since(started) >= hold;
         symptom
     }
 

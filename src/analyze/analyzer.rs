@@ -100,7 +100,9 @@ impl Analyzer {
         self.rules < genesis.rules || self.window != genesis.parameters.window
     }
 
-    /// Returns the successor of an outdated analyzer. Its detectors start over, but an open incident continues.
+    /// Returns a new analyzer for `genesis`, to replace this outdated one. Its detectors start over, but from
+    /// rules 4 on, a symptom that was already reported continues. Old and new policies are matched by
+    /// position.
     #[doc(hidden)]
     #[must_use]
     pub fn renew(self, genesis: &Genesis) -> Self {
@@ -152,11 +154,11 @@ impl Analyzer {
     #[must_use]
     pub fn matches_genesis(&self, genesis: &Genesis) -> bool {
         // Without its learned state, the analyzer must equal a new one.
-        let mut fresh = self.clone();
-        fresh.policies.iter_mut().for_each(PolicyAnalyzer::reset);
-        fresh.budgets.reset();
-        fresh.notifying.values_mut().for_each(|newest| *newest = None);
-        fresh == Self::new(genesis)
+        let mut without_state = self.clone();
+        without_state.policies.iter_mut().for_each(PolicyAnalyzer::reset);
+        without_state.budgets.reset();
+        without_state.notifying.values_mut().for_each(|newest| *newest = None);
+        without_state == Self::new(genesis)
             && self.budgets.is_valid()
             && self.policies.iter().all(PolicyAnalyzer::is_valid)
     }

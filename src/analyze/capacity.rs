@@ -162,7 +162,8 @@ impl CapacityDetector {
         self.state.last_samples = LastSampledWindow::Unknown;
     }
 
-    /// Updates the model from one window, and returns the recommended number of slots as a symptom.
+    /// Updates the model from one window, and returns the recommended number of slots as a symptom. The
+    /// symptom's `observed` range holds that number, and it has no reference value (`against`).
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -179,10 +180,11 @@ impl CapacityDetector {
         if is_exporter_down && moment.rules.partial_values_are_bounds() {
             self.handle_gap();
         }
-        let wanted = self
+        let needed_slots = self
             .update_model(moment, arrivals, workload)
             .or_else(|| initial_recommendation(moment, arrivals, workload))?;
-        let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
+        let [low, median, high] =
+            needed_slots.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
         Some(DetectedSymptom {
             symptom: Symptom::Capacity,
             since: moment.now,
@@ -192,29 +194,30 @@ impl CapacityDetector {
     }
 
     /// Updates the capacity model from a window that has job arrival samples. Returns the number of slots
-    /// needed, or `None` if another input of the model is unknown.
+    /// needed, or `None` if the window has no such samples or another input of the model is unknown. The
+    /// upper bound of the result is the highest recent one, which delays the removal of slots.
     fn update_model(
         &mut self,
         moment: WindowContext,
         arrivals: IndicatorReading,
         workload: WorkloadReadings,
     ) -> Option<LowMedianHigh> {
-        let is_partial = self.may_understate_load(moment, arrivals, workload);
+        let may_miss_load = self.may_understate_load(moment, arrivals, workload);
         let arrivals = new_sample_bounds(moment.rules, arrivals)?;
-        self.learn_job_duration(moment.rules, workload, is_partial);
+        self.learn_job_duration(moment.rules, workload, may_miss_load);
 
         // A partial count of arrivals is blended into an existing rate, which may then be too low.
-        let may_understate_rate = is_partial && self.state.rate.is_some();
-        if is_partial {
+        let may_understate_rate = may_miss_load && self.state.rate.is_some();
+        if may_miss_load {
             self.drop_stale_rate_if_idle(arrivals, workload.backlog);
         }
         self.record_arrivals(moment, arrivals);
 
-        let wanted = workload
+        let needed_slots = workload
             .backlog
             .value()
             .and_then(|backlog| self.slots_needed(moment.rules, interval_bounds(moment.rules, backlog)));
-        let Some([low, median, high]) = wanted else {
+        let Some([low, median, high]) = needed_slots else {
             if may_understate_rate {
                 // Later windows use that rate, so keep them from removing slots.
                 self.record_upper_bound(moment.window_end(), MAX_SLOTS);
@@ -222,7 +225,7 @@ impl CapacityDetector {
             return None;
         };
         // ANA-C10: a load that may be higher than the readings show has no upper bound.
-        let upper_bound = if is_partial { MAX_SLOTS } else { high };
+        let upper_bound = if may_miss_load { MAX_SLOTS } else { high };
         let highest_recent_bound = self.record_upper_bound(moment.window_end(), upper_bound);
         Some([low, median, highest_recent_bound])
     }
@@ -250,6 +253,7 @@ impl CapacityDetector {
     }
 
     /// Updates the job duration, which is the work divided by the completions, if both have new samples.
+    /// `is_partial` means that samples may be missing, so that an unbounded reading is only a lower bound.
     fn learn_job_duration(&mut self, rules: Rules, workload: WorkloadReadings, is_partial: bool) {
         let WorkloadReadings { work, completions, .. } = workload;
         let is_lower_bound = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
@@ -293,7 +297,8 @@ impl CapacityDetector {
         self.state.rate.is_none() && self.state.last_samples.closed_at().is_some_and(is_long)
     }
 
-    /// Updates the job duration estimate (ANA-C1).
+    /// Adds a window's work and finished jobs to the decaying totals whose ratio is the mean job duration
+    /// (ANA-C1).
     fn update_job_duration(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
         let has_finished = completions[HIGH] > 0;
         let (numerator, denominator) = DURATION_DECAY;
@@ -301,9 +306,9 @@ impl CapacityDetector {
         let aged = |old: i128, new: i128| {
             if has_finished { old * numerator / denominator + new } else { old + new }
         };
-        for end in [LOW, MEDIAN, HIGH] {
-            self.state.work[end] = aged(self.state.work[end], work[end]);
-            self.state.completions[end] = aged(self.state.completions[end], completions[end]);
+        for bound in [LOW, MEDIAN, HIGH] {
+            self.state.work[bound] = aged(self.state.work[bound], work[bound]);
+            self.state.completions[bound] = aged(self.state.completions[bound], completions[bound]);
         }
     }
 
@@ -329,17 +334,18 @@ impl CapacityDetector {
         if let LastSampledWindow::Arrived { arrival, .. } = self.state.last_samples
             && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS_UNTIL_ZERO_RATE * smoothing_ms
         {
+            // A rate that is still unknown stays unknown.
             self.state.rate = self.state.rate.map(|_| [0; 3]);
             self.state.trend = 0;
         }
     }
 
-    /// Updates the smoothed arrival rate and its trend from the `arrivals` within the time `passed` (ANA-C3).
-    /// Arrivals are in millionths of a job, and rates in billionths of a job per second.
-    fn update_smoothed_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
-        let passed_ms = i128::from(passed.as_millis().max(1));
+    /// Updates the smoothed arrival rate and its trend from the `arrivals` within the time `elapsed`
+    /// (ANA-C3). Arrivals are in millionths of a job, and rates in billionths of a job per second.
+    fn update_smoothed_rate(&mut self, arrivals: LowMedianHigh, elapsed: Millis) {
+        let elapsed_ms = i128::from(elapsed.as_millis().max(1));
         let unit_factor = RATE_SCALE / VALUE_SCALE * MILLIS_PER_SECOND;
-        let new = arrivals.map(|number| (number * unit_factor / passed_ms).min(MAX_RATE));
+        let new = arrivals.map(|number| (number * unit_factor / elapsed_ms).min(MAX_RATE));
         // The first measurement has nothing to be smoothed with.
         let Some(old) = self.state.rate else {
             self.state.rate = Some(new);
@@ -348,16 +354,17 @@ impl CapacityDetector {
         // Long jobs are smoothed over the rest of their duration, so that a single one is not read as a
         // steady rate.
         let job_duration_ms = self.job_duration(MEDIAN).unwrap_or(0) / MICROS_PER_MILLI;
-        let remaining_job_ms = job_duration_ms - passed_ms;
+        let remaining_job_ms = job_duration_ms - elapsed_ms;
         let smooth_ms = i128::from(self.smooth.as_millis()).max(remaining_job_ms);
-        // Round down, so that the rate can reach zero.
+        // An exponential moving average with the time constant `smooth_ms`. It rounds down, so that the rate
+        // can reach zero.
         let smoothed =
-            |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
-        let rate = [LOW, MEDIAN, HIGH].map(|end| smoothed(old[end], new[end]));
+            |old: i128, new: i128| old + ((new - old) * elapsed_ms).div_euclid(elapsed_ms + smooth_ms);
+        let rate = [LOW, MEDIAN, HIGH].map(|bound| smoothed(old[bound], new[bound]));
 
         // The trend absorbs a quarter of each change, or less if a job lasts for many windows.
-        let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * MILLIS_PER_SECOND * TREND_SCALE / passed_ms;
-        let trend_divisor = (remaining_job_ms / passed_ms).max(TREND_DIVISOR);
+        let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * MILLIS_PER_SECOND * TREND_SCALE / elapsed_ms;
+        let trend_divisor = (remaining_job_ms / elapsed_ms).max(TREND_DIVISOR);
         self.state.trend += (observed_trend - self.state.trend) / trend_divisor;
         self.state.rate = Some(rate);
     }
@@ -375,14 +382,14 @@ impl CapacityDetector {
     fn slots_needed(&self, rules: Rules, backlog: LowMedianHigh) -> Option<LowMedianHigh> {
         let rate = self.state.rate?;
         let mut needed = [0; 3];
-        for end in [LOW, MEDIAN, HIGH] {
-            let job_duration = self.job_duration(end)?;
-            let for_arrivals = self.slots_for_arrivals(self.forecast_rate(rules, rate[end]), job_duration);
-            let for_backlog = self.slots_for_backlog(backlog[end], job_duration);
+        for bound in [LOW, MEDIAN, HIGH] {
+            let job_duration = self.job_duration(bound)?;
+            let for_arrivals = self.slots_for_arrivals(self.forecast_rate(rules, rate[bound]), job_duration);
+            let for_backlog = self.slots_for_backlog(backlog[bound], job_duration);
             let whole_slots = round_up_to_whole(for_arrivals + for_backlog);
             // ANA-C8: without a slot, no waiting job could ever finish.
-            let min_slots = if rules.keeps_a_slot_for_backlog() && backlog[end] > 0 { 1 } else { 0 };
-            needed[end] = whole_slots.clamp(min_slots, MAX_SLOTS);
+            let min_slots = if rules.keeps_a_slot_for_backlog() && backlog[bound] > 0 { 1 } else { 0 };
+            needed[bound] = whole_slots.clamp(min_slots, MAX_SLOTS);
         }
         Some(needed)
     }

@@ -76,6 +76,7 @@ impl ConservationDetector {
             let is_current = moment.rules.tracks_senders() && age < self.settings.over;
             return if is_current { self.check_balance(moment) } else { None };
         };
+        // The number of series that were summed for each term.
         let series = [inflow.series, outflow.series, stock.series];
         if self.windows.last().is_some_and(|last| last.series != series) {
             self.reset(); // ANA-B3: the number of series changed, so a flow may have been missed.
@@ -106,6 +107,7 @@ impl ConservationDetector {
     /// Returns a symptom if, over the checked period, inflow minus outflow differs from the change in the
     /// stock (such as a backlog) by more than the tolerance (ANA-B5).
     fn check_balance(&mut self, moment: WindowContext) -> Option<DetectedSymptom> {
+        // The first window supplies only the starting stock, which already includes that window's flows.
         let (first, rest) = self.windows.split_first()?;
         let last = rest.last()?;
         let net_flow = rest.iter().fold(ZERO_INTERVAL, |sum, window| sum.plus(window.net));

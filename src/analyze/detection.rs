@@ -106,6 +106,7 @@ impl AnomalyDetector {
             self.observe_lower_bound(moment, own);
             return self.symptom_to_report(moment, moment.last_measured_at(own), budget);
         }
+        // Errors that arrive without a new total of events are stored until there is one.
         if self.defer_errors(own, second) {
             // The errors are not scored yet, so from rules 4 on only the total's time advances the hold time.
             let measured = if moment.rules.learns_from_quiet_periods() { second } else { own };
@@ -114,7 +115,7 @@ impl AnomalyDetector {
         let own = self.effective_event_count(moment.rules, own, second);
         match own {
             IndicatorReading::Fresh(value) => match self.pick_test_points(value, second) {
-                Some(choices) => self.evaluate(moment, value, choices),
+                Some(test_points) => self.evaluate(moment, value, test_points),
                 // The second series has no usable value.
                 None => self.handle_gap(),
             },
@@ -293,8 +294,8 @@ impl AnomalyDetector {
     /// are ordered from least to most likely to produce a finding. Returns `None` if the second series lacks
     /// a usable value.
     fn pick_test_points(&self, own: Interval, second: IndicatorReading) -> Option<[DetectorTestPoint; 3]> {
-        let choices = |own: [Quantity; 3], second: [Quantity; 3]| {
-            [0, 1, 2].map(|end| DetectorTestPoint { primary: own[end], secondary: second[end] })
+        let pair_up = |own: [Quantity; 3], second: [Quantity; 3]| {
+            [0, 1, 2].map(|index| DetectorTestPoint { primary: own[index], secondary: second[index] })
         };
         match (&self.detector, second) {
             (
@@ -308,17 +309,17 @@ impl AnomalyDetector {
                 | SeriesDetector::Auto(_)
                 | SeriesDetector::Frozen(_),
                 _,
-            ) => Some(choices([own.low, own.median, own.high], [Quantity::ZERO; 3])),
+            ) => Some(pair_up([own.low, own.median, own.high], [Quantity::ZERO; 3])),
             // The least alarming choice is the fewest errors out of the most events.
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(all)) => {
-                Some(choices([own.low, own.median, own.high], [all.high, all.median, all.low]))
+                Some(pair_up([own.low, own.median, own.high], [all.high, all.median, all.low]))
             }
             // The least alarming choice is the most completions with the smallest backlog. The backlog may be
             // reported less often than the completions.
             (
                 SeriesDetector::Stall(_),
                 IndicatorReading::Fresh(backlog) | IndicatorReading::Held { value: backlog, .. },
-            ) => Some(choices([own.high, own.median, own.low], [backlog.low, backlog.median, backlog.high])),
+            ) => Some(pair_up([own.high, own.median, own.low], [backlog.low, backlog.median, backlog.high])),
             (
                 SeriesDetector::BurnRate(_),
                 IndicatorReading::Held { .. }
@@ -335,16 +336,18 @@ impl AnomalyDetector {
     /// detector's state from before that update (ANA-U1, ANA-U2).
     fn evaluate(&mut self, moment: WindowContext, value: Interval, test_points: [DetectorTestPoint; 3]) {
         let at = moment.window_end();
-        let [least, middle, most] = test_points;
-        let is_point = least == middle && middle == most;
+        let [first_extreme, median, other_extreme] = test_points;
+        let is_point = first_extreme == median && median == other_extreme;
         // An exact value needs only one test, which saves copying the detector.
-        let before = (!is_point).then(|| self.detector.clone());
-        let at_median = self.learn(moment, middle);
-        let explanations = match before {
+        let detector_before_update = (!is_point).then(|| self.detector.clone());
+        let at_median = self.learn(moment, median);
+        let explanations = match detector_before_update {
             None => [at_median; 3],
-            Some(mut before) => {
-                [run_detector(&mut before.clone(), at, least), at_median, run_detector(&mut before, at, most)]
-            }
+            Some(mut detector_before_update) => [
+                run_detector(&mut detector_before_update.clone(), at, first_extreme),
+                at_median,
+                run_detector(&mut detector_before_update, at, other_extreme),
+            ],
         };
         let [at_first_extreme, _, at_other_extreme] = explanations;
         let explanation = at_median.or(at_first_extreme).or(at_other_extreme);
@@ -364,8 +367,8 @@ impl AnomalyDetector {
         });
     }
 
-    /// Updates the detector with the medians of the readings, and returns its finding for them. For a stall
-    /// detector, `medians.primary` is the number of completions and `medians.secondary` the backlog.
+    /// Updates the detector with the medians of the readings, and returns its finding for them. From rules 4
+    /// on, the detectors of a stalled queue and a frozen series learn by rules of their own.
     fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
         let at = moment.window_end();
         if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &self.detector
@@ -379,7 +382,8 @@ impl AnomalyDetector {
         run_detector(&mut self.detector, at, medians)
     }
 
-    /// Runs a detector of a stalled queue or a frozen series, from rules 4 on, and returns its finding.
+    /// Runs a detector of a stalled queue or a frozen series, from rules 4 on, and returns its finding. For a
+    /// queue, `medians.primary` is the number of completions and `medians.secondary` the backlog.
     fn run_stall_detector(&mut self, at: UnixMillis, medians: DetectorTestPoint) -> Option<Explanation> {
         let has_completions = medians.primary > Quantity::ZERO;
         if let SeriesDetector::Stall(stall) = &mut self.detector
@@ -433,6 +437,7 @@ impl AnomalyDetector {
         Some(DetectedSymptom { symptom, ..detected })
     }
 
+    /// Returns the symptom under which this detector's findings are reported. Related detectors share one.
     const fn symptom(&self) -> Symptom {
         match self.detector {
             SeriesDetector::Novelty(_) | SeriesDetector::Incidents(_) => Symptom::Novelty,

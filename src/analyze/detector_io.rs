@@ -72,11 +72,12 @@ impl DetectorInput<'_> {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
         let input_range = |index: usize, reported: Option<Quantity>| match self.reading(index) {
             IndicatorReading::Fresh(_) => reported.map(Values::from_exact_value),
-            held @ (IndicatorReading::Held { .. }
+            not_fresh @ (IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
-            | IndicatorReading::Unknown) => held.value().map(Values::from),
+            | IndicatorReading::Unknown) => not_fresh.value().map(Values::from),
         };
         let mut matching_reports = 0;
+        // Identical reports are stored once, with their number. `one_honest` is f + 1.
         for (values, report_count) in reports {
             let inputs: Vec<_> =
                 values.iter().enumerate().map(|(index, value)| input_range(index, *value)).collect();

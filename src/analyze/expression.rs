@@ -49,6 +49,7 @@ impl ExpressionDetector {
         let evaluate_with = |inputs: &[Option<ValueRange>]| {
             self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, input))
         };
+        // This is the symptom as it will be if the condition holds. It is stored only further down.
         let active = ActiveSymptom::start_or_extend(
             self.active,
             moment,

@@ -74,6 +74,8 @@ impl ThresholdDetector {
         value: Interval,
         reading: IndicatorReading,
     ) -> Option<DetectedSymptom> {
+        // Hysteresis: a symptom starts at the bound `enter`, and then lasts until the value is back at
+        // `leave`.
         let uses_leave_bound = self.uses_leave_bound(moment);
         let shows = |point| self.shows_symptom(uses_leave_bound, point);
         let points = [value.low, value.median, value.high].map(shows);

@@ -148,6 +148,8 @@ impl ConditionDetector {
         }
     }
 
+    /// Returns whether the condition can refer to the findings of other policies, which only an expression
+    /// can.
     pub(super) const fn reads_other_findings(&self) -> bool {
         match self {
             Self::Threshold(_)
@@ -173,6 +175,7 @@ impl ConditionDetector {
             Self::Absence(absence) => absence.observe(moment, input.own),
             Self::Conservation(conservation) => conservation.observe(moment, input.merged),
             Self::Capacity(capacity) => {
+                // Reading 0 is the policy's own series. The model's other series follow in this order.
                 let [work, completions, backlog] = [1, 2, 3].map(|index| input.reading(index));
                 capacity.observe(moment, input.own, WorkloadReadings { work, completions, backlog })
             }
@@ -208,6 +211,7 @@ impl ConditionDetector {
         input: DetectorInput<'_>,
         extra_readings: usize,
     ) -> bool {
+        // Reading 0 is the main series. `since` is set only if a series has had samples before.
         let is_missing =
             |index: usize| matches!(input.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
@@ -244,6 +248,7 @@ impl ConditionDetector {
         }
     }
 
+    /// Discards everything that the detector has learned, and keeps its settings.
     pub(super) fn reset(&mut self) {
         match self {
             Self::Threshold(threshold) => threshold.reset(),
@@ -272,6 +277,8 @@ impl ConditionDetector {
         }
     }
 
+    /// Notifies the detector that a window had no usable reading, so that it discards whatever needs an
+    /// unbroken run of windows, such as a hold time that is still running.
     pub(super) fn handle_gap(&mut self) {
         match self {
             Self::Threshold(threshold) => threshold.handle_gap(),

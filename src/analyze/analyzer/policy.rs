@@ -76,6 +76,7 @@ impl PolicyAnalyzer {
         Self { policy: policy.name.clone(), detector, extra_readings, events, blindness }
     }
 
+    /// Discards everything that was learned from earlier windows, and keeps the policy's settings.
     pub(super) fn reset(&mut self) {
         self.detector.reset();
         match &mut self.events {

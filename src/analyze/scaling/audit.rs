@@ -7,7 +7,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 
-use super::demand::{FIRST_INTERVAL, Samples};
+use super::demand::{FIRST_INTERVAL, FinishedJobs, Samples};
 
 /// The least that a period covers: seconds, and either jobs or further seconds.
 const MIN_SECONDS: f64 = 120.0;
@@ -122,7 +122,7 @@ impl Audit {
     /// of deltas stops. Sets `doubted_at` while one does, which keeps the pool from shrinking. `capacity` is
     /// the number of jobs that the pool can run at once.
     fn watch_counters(&mut self, samples: Samples, capacity: f64) {
-        let (finished, work) = samples.finished.unwrap_or_default();
+        let FinishedJobs { jobs: finished, work } = samples.finished.unwrap_or_default();
         let backlog_growth = samples.backlog - self.backlog;
         self.backlog = samples.backlog;
 
@@ -137,6 +137,8 @@ impl Audit {
 
         // `doubted_at` is renewed only while jobs keep finishing, so that an idle pool can shrink again.
         if samples.finished.is_some() {
+            // Running jobs were counted earlier, so only more uncounted jobs than the pool can run are
+            // suspicious. Work that is derived from the running jobs has no counter that could stop.
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
             let has_missed_jobs =
                 lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();
@@ -192,6 +194,7 @@ impl UncountedJobs {
 }
 
 impl Totals {
+    /// Starts a period at these samples. Their counts cover the time before it, so only the gauges are used.
     fn new(samples: Samples, capacity: f64) -> Self {
         Self {
             since: samples.now,
@@ -210,12 +213,13 @@ impl Totals {
 
     /// Adds one window's samples to the period's totals.
     fn add(&mut self, samples: Samples, capacity: f64) {
-        let (finished, work) = samples.finished.unwrap_or_default();
+        let FinishedJobs { jobs: finished, work } = samples.finished.unwrap_or_default();
         self.arrived += samples.arrivals.unwrap_or(0.0);
         self.finished += finished;
         self.work += work;
         self.capacity = self.capacity.max(capacity);
         self.is_partial |= samples.is_partial;
+        // Widen the range of running jobs. A window without that gauge makes it unknown for the whole period.
         let range = self.running.zip(samples.running);
         self.running = range.map(|((fewest, most), running)| (fewest.min(running), most.max(running)));
         self.has_always_waited &= samples.backlog > 0.0;
@@ -226,6 +230,7 @@ impl Totals {
     /// jobs waiting. Each variant's `Display` text gives its likely causes.
     fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
         let most_running = self.running.map_or(0.0, |(_, most)| most);
+        // Assume the most slots that any series supports, so that the checks err on the side of no report.
         let slots = self.capacity.max(most_running).max(1.0);
         // One wrong series can fail several checks. Only the first is reported.
         if self.always_exceeds_capacity() {
@@ -259,6 +264,7 @@ impl Totals {
     /// Compares the work with what `slots` can do in `seconds`, and with the number of finished jobs.
     fn work_contradiction(&self, slots: f64, seconds: f64) -> Option<Contradiction> {
         let max_plausible_work = WORK_TOLERANCE * slots * seconds;
+        // Work is reported when a job ends, so a few long jobs alone could exceed the period's length.
         if self.work > max_plausible_work && self.finished >= slots {
             return Some(Contradiction::TooMuchWork);
         }

@@ -60,14 +60,15 @@ impl Balance {
     /// does not export. `speed` is the number of the model's seconds in one real second.
     pub(super) fn complete(&mut self, now: f64, speed: f64, jobs: JobReadings) -> [IndicatorReading; 4] {
         let completions = jobs.completions.unwrap_or(NEVER_SEEN);
-        let exported_work_and_completions = jobs.work.map(|work| self.pair([work, completions]));
+        let exported_work_and_completions =
+            jobs.work.map(|work| self.pair_work_with_completions([work, completions]));
         // Nothing can be derived without a gauge of running jobs.
         let Some(running) = jobs.running else {
             let [work, completions] = exported_work_and_completions.unwrap_or([NEVER_SEEN, completions]);
             return [jobs.arrivals.unwrap_or(NEVER_SEEN), work, completions, jobs.backlog];
         };
         let [derived_arrivals, derived_work, derived_completions] =
-            self.derive(now, speed, completions, jobs.backlog, running);
+            self.derive_readings(now, speed, completions, jobs.backlog, running);
         // The backlog is useless without the running jobs, so it counts as missing whenever they are.
         let backlog = if running.value().is_some() { jobs.backlog } else { running };
         // An exported series takes precedence over a derived one.
@@ -76,9 +77,10 @@ impl Balance {
         [arrivals, work, finished, backlog]
     }
 
-    /// Returns the readings of work and completions, which are new only once both counters have had a sample. They may come
-    /// from different exporters.
-    fn pair(&mut self, readings: [IndicatorReading; 2]) -> [IndicatorReading; 2] {
+    /// Returns the readings of work and completions, which are fresh only once both counters have had a
+    /// sample. The two may come from different exporters, so the increases of each are summed until the other
+    /// one arrives.
+    fn pair_work_with_completions(&mut self, readings: [IndicatorReading; 2]) -> [IndicatorReading; 2] {
         // A counter without a value has nothing to pair, so the pending increases are dropped.
         let [Some(work), Some(jobs)] = readings.map(|reading| reading.value()) else {
             self.unpaired = [None; 2];
@@ -101,7 +103,7 @@ impl Balance {
     /// running jobs and the count of finished jobs. They are fresh once the gauges and the count have both
     /// had a new sample, which ends a period, and held at zero until then. `speed` is the number of the
     /// model's seconds in one real second.
-    fn derive(
+    fn derive_readings(
         &mut self,
         now: f64,
         speed: f64,
@@ -110,6 +112,7 @@ impl Balance {
         running: IndicatorReading,
     ) -> [IndicatorReading; 3] {
         if has_lost_samples(completions) {
+            // All three results depend on this count, so they are as missing as it is.
             self.interrupt();
             return [completions; 3];
         }
@@ -129,6 +132,7 @@ impl Balance {
     /// Ends the open period, in which `finished` jobs were counted, with these values of the gauges. Adds the
     /// period's work to `self.work`, and returns its job counts.
     fn end_period(&mut self, now: f64, finished: f64, waiting: Interval, running: Interval) -> JobCounts {
+        // A census is the values of both gauges at one time.
         let current =
             Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
         let is_partial = self.period.is_partial;
@@ -158,7 +162,8 @@ impl Balance {
         arrived
     }
 
-    /// Returns the readings of arrivals, work and completions for a period that has just ended.
+    /// Returns the readings of arrivals, work and completions for a period that has just ended, and resets
+    /// the accumulated work. Dividing by `speed` converts that work from the model's seconds to real ones.
     fn fresh_readings(
         &mut self,
         ended: JobCounts,
@@ -176,6 +181,7 @@ impl Balance {
 }
 
 impl OpenPeriod {
+    /// Adds a window's reading of finished jobs to the period. A held or unknown reading is no new count.
     fn add(&mut self, completions: IndicatorReading) {
         match completions {
             IndicatorReading::Fresh(jobs) => {

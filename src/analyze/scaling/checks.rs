@@ -5,7 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::{
     audit::Audit,
     balance::Balance,
-    demand::{Demand, FIRST_INTERVAL, Samples},
+    demand::{Demand, FIRST_INTERVAL, FinishedJobs, Samples},
     forecast::Setting,
     progress::{Pace, Progress},
     readings::{has_lost_samples, is_never_seen, to_float},
@@ -60,7 +60,11 @@ impl Checks {
 
     /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only
     /// when jobs end, so rising work without a rising count shows that.
-    pub(super) fn watch_count(&mut self, work: IndicatorReading, completions: IndicatorReading) -> bool {
+    pub(super) fn update_count_freeze(
+        &mut self,
+        work: IndicatorReading,
+        completions: IndicatorReading,
+    ) -> bool {
         // The window in which the count resumes is distrusted too, because its increase may cover the whole
         // gap.
         let was_frozen = self.is_count_frozen();
@@ -98,7 +102,7 @@ impl Checks {
             (IndicatorReading::Fresh(seconds), IndicatorReading::Fresh(jobs))
                 if seconds.is_unbounded() && seconds.low <= Quantity::ZERO && !jobs.is_unbounded() =>
             {
-                Some((to_float(jobs.median), 0.0))
+                Some(FinishedJobs { jobs: to_float(jobs.median), work: 0.0 })
             }
             _ => None,
         };
@@ -143,18 +147,20 @@ impl Checks {
         demand: &mut Demand,
         setting: Setting<'_>,
     ) -> Pace {
-        let estimate = self.estimate_running(samples, demand, setting);
+        let estimated_running = self.estimate_running(samples, demand, setting);
         let is_running_counted = samples.running.is_some() || unfinished.is_some();
-        let mut pace = self.progress.pace(if is_running_counted { demand.running } else { estimate });
+        let mut pace =
+            self.progress.pace(if is_running_counted { demand.running } else { estimated_running });
         if samples.running.is_none() && !self.progress.has_lasting_backlog(demand.backlog) {
-            // Jobs that are only believed to run are no reason to add workers.
+            // Without a gauge or a lasting backlog, nothing proves that jobs run, so a slow pace must not add
+            // workers.
             pace.busy_duration = 0.0;
             pace.is_stalled = false;
         }
         if !is_running_counted && demand.backlog <= 0.0 {
             // While jobs waited, workers that had not started yet may have been counted as busy.
             let plausible_for_arrivals = RUNNING_MARGIN * demand.fast_rate * demand.duration();
-            demand.running = demand.running.min(estimate.max(plausible_for_arrivals));
+            demand.running = demand.running.min(estimated_running.max(plausible_for_arrivals));
         }
         pace
     }
@@ -207,7 +213,7 @@ impl Checks {
         let backlog_growth = samples.backlog - earlier_backlog;
         let started = samples.arrivals.unwrap_or(0.0) - backlog_growth;
         let carried_over = demand.decay_running(earlier_running, samples.now - estimated_at, setting.wait);
-        let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
+        let finished = samples.finished.map_or(0.0, |finished| finished.jobs);
         let ready_slots = setting.pool.ready() * setting.concurrency;
         let running = (carried_over + started - finished).min(ready_slots).at_least_zero();
         self.estimated = Some((samples.now, samples.backlog, running));
@@ -221,6 +227,7 @@ impl Checks {
         let late_from = if self.lacks_completions {
             // The ages of the jobs are unknown, but each has a slot, so few should be waiting.
             let exceeds_half_of_running = 2.0 * waiting > demand.running;
+            // Jobs that are waiting now become late only after the allowed wait.
             exceeds_half_of_running.then_some(now + wait)
         } else {
             // Jobs start in order. If more wait than arrived within the allowed wait, the oldest is late.

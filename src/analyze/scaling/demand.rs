@@ -38,14 +38,21 @@ pub(super) struct Samples {
     pub(super) arrivals: Option<f64>,
     /// Whether more jobs than `arrivals` may have arrived.
     pub(super) is_partial: bool,
-    /// The number of finished jobs, and their total processing time.
-    pub(super) finished: Option<(f64, f64)>,
+    pub(super) finished: Option<FinishedJobs>,
     /// The number of waiting jobs, which may be from an earlier window.
     pub(super) backlog: f64,
     /// The number of running jobs, if a gauge counts them.
     pub(super) running: Option<f64>,
     /// Whether the processing time includes that of unfinished jobs.
     pub(super) has_running_work: bool,
+}
+
+/// The jobs that finished between two samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct FinishedJobs {
+    pub(super) jobs: f64,
+    /// Their total processing time.
+    pub(super) work: f64,
 }
 
 /// The jobs that arrived between two times.
@@ -189,19 +196,19 @@ impl Demand {
     }
 
     /// Updates the job duration, the arrival rates and the number of running jobs from a window. `wait` is
-    /// the allowed wait, and `ready` is the number of jobs that the ready workers can run at once.
-    pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
+    /// the allowed wait, and `ready_slots` is the number of jobs that the ready workers can run at once.
+    pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready_slots: f64) {
         // The seconds between two samples of the arrivals, if this window has the second one.
-        let passed =
+        let elapsed =
             if samples.arrivals.is_some() { self.update_sampling_interval(samples.now) } else { None };
         self.interval = self.interval.min(MAX_INTERVAL);
-        if let Some((jobs, work)) = samples.finished {
-            self.update_duration(jobs, work, passed.unwrap_or(0.0));
+        if let Some(FinishedJobs { jobs, work }) = samples.finished {
+            self.update_duration(jobs, work, elapsed.unwrap_or(0.0));
         }
         if let Some(jobs) = samples.arrivals {
-            self.update_rates(jobs, passed, samples, wait);
+            self.update_rates(jobs, elapsed, samples, wait);
         }
-        self.update_running(samples, passed.unwrap_or(0.0), wait, ready);
+        self.update_running(samples, elapsed.unwrap_or(0.0), wait, ready_slots);
     }
 
     /// Records that the arrivals were sampled at `now`. Returns the seconds since their previous sample.
@@ -213,8 +220,8 @@ impl Demand {
         Some(passed)
     }
 
-    /// Learns the job duration from `jobs` that finished within `passed` seconds and took `work` in total.
-    fn update_duration(&mut self, jobs: f64, work: f64, passed: f64) {
+    /// Learns the job duration from `jobs` that finished within `elapsed` seconds and took `work` in total.
+    fn update_duration(&mut self, jobs: f64, work: f64, elapsed: f64) {
         // Just after the brake has changed, full-quality and cheaper jobs finish together, which would
         // distort the mean.
         let is_mixed = std::mem::take(&mut self.is_mixed);
@@ -224,20 +231,20 @@ impl Demand {
         // ANA-G2: until a job has finished, the time for which the first ones have run replaces the
         // duration.
         if !self.has_duration() && self.running > 0.0 {
-            self.unfinished_for += passed;
+            self.unfinished_for += elapsed;
         }
     }
 
-    /// Learns the arrival rates from a count of `jobs`. `passed` is the seconds since the previous count, if
+    /// Learns the arrival rates from a count of `jobs`. `elapsed` is the seconds since the previous count, if
     /// there is one.
-    fn update_rates(&mut self, jobs: f64, passed: Option<f64>, samples: Samples, wait: f64) {
+    fn update_rates(&mut self, jobs: f64, elapsed: Option<f64>, samples: Samples, wait: f64) {
         let Samples { now, is_partial, backlog, .. } = samples;
-        if let Some(passed) = passed
-            && passed > 0.0
+        if let Some(elapsed) = elapsed
+            && elapsed > 0.0
         {
             // A partial count is only a lower bound, so it must not lower the rate.
-            let jobs = if is_partial { jobs.max(self.slow_rate * passed) } else { jobs };
-            self.add_arrivals(Cohort { from: now - passed, until: now, jobs }, wait);
+            let jobs = if is_partial { jobs.max(self.slow_rate * elapsed) } else { jobs };
+            self.add_arrivals(Cohort { from: now - elapsed, until: now, jobs }, wait);
         } else if self.measured == 0.0 && backlog > 0.0 {
             // Jobs already wait, but no rate is measured yet. Guess the period that this first count covers.
             self.slow_rate = jobs / FIRST_INTERVAL;
@@ -245,13 +252,13 @@ impl Demand {
         }
     }
 
-    /// Updates the numbers of running and waiting jobs, `passed` seconds after the previous samples. Without
+    /// Updates the numbers of running and waiting jobs, `elapsed` seconds after the previous samples. Without
     /// a gauge, the running jobs are estimated from those that started and finished, up to `ready_slots`.
-    fn update_running(&mut self, samples: Samples, passed: f64, wait: f64, ready_slots: f64) {
+    fn update_running(&mut self, samples: Samples, elapsed: f64, wait: f64, ready_slots: f64) {
         let backlog_growth = samples.backlog - self.backlog;
         let started = samples.arrivals.unwrap_or(0.0) - backlog_growth;
-        let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
-        let running = self.decay_running(self.running, passed, wait) + started - finished;
+        let finished = samples.finished.map_or(0.0, |finished| finished.jobs);
+        let running = self.decay_running(self.running, elapsed, wait) + started - finished;
         // While jobs wait, every ready worker is assumed to be busy.
         let estimate =
             if samples.backlog > 0.0 { ready_slots } else { running.at_least_zero().min(ready_slots) };
@@ -277,24 +284,25 @@ impl Demand {
     /// Updates the variance and both arrival rates from the cohort `new`, the jobs that arrived in one
     /// period, and stores it. `wait` is the allowed wait in seconds.
     fn add_arrivals(&mut self, new: Cohort, wait: f64) {
-        let passed = new.until - new.from;
+        let elapsed = new.until - new.from;
         let duration = self.duration();
-        let measured_before = self.measured;
+        let seconds_measured_before = self.measured;
         // The first measurement has no rate to deviate from.
-        if measured_before > 0.0 {
-            let error = new.jobs - self.slow_rate * passed;
-            let weight = (passed / measured_before.min(VARIANCE_MEMORY)).min(1.0);
-            self.variance += (error * error / passed - self.variance) * weight;
+        if seconds_measured_before > 0.0 {
+            // The variance is a moving average of the squared error of the predicted arrivals, per second.
+            let error = new.jobs - self.slow_rate * elapsed;
+            let weight = (elapsed / seconds_measured_before.min(VARIANCE_MEMORY)).min(1.0);
+            self.variance += (error * error / elapsed - self.variance) * weight;
         }
         // Each rate is a moving average, whose time constant is a number of allowed waits plus one job.
         let smoothed = |rate: f64, allowed_waits: f64| {
             // A short history shortens the time constant, so that the initial zero does not bias the rate.
-            let time_constant = measured_before.min(allowed_waits * wait + duration);
-            rate + (new.jobs / passed - rate) * passed / (passed + time_constant)
+            let time_constant = seconds_measured_before.min(allowed_waits * wait + duration);
+            rate + (new.jobs / elapsed - rate) * elapsed / (elapsed + time_constant)
         };
         self.slow_rate = smoothed(self.slow_rate, SLOW_RATE_WAITS);
         self.fast_rate = smoothed(self.fast_rate, FAST_RATE_WAITS);
-        self.measured += passed;
+        self.measured += elapsed;
 
         // Merge short cohorts, and drop those older than the allowed wait, to keep the state small.
         if let Some(last) = self.cohorts.back_mut()

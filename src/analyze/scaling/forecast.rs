@@ -59,6 +59,12 @@ pub(super) struct Setting<'a> {
     pub(super) pace: Option<Pace>,
 }
 
+/// Workers that have the same time available for starting jobs.
+struct WorkerGroup {
+    workers: f64,
+    seconds: f64,
+}
+
 /// Predicts when jobs will start, for one value of the backlog.
 #[derive(Clone, Copy)]
 pub(super) struct Forecast<'a> {
@@ -90,7 +96,7 @@ impl Forecast<'_> {
     /// Returns the size below which a job's start is at risk.
     pub(super) fn smallest_safe_size(&self) -> f64 {
         let workers =
-            self.workers_for(RISK_WAIT, 0.0, self.lasting_rate(), 0.0).max(self.with_spare_workers());
+            self.workers_for(RISK_WAIT, 0.0, self.lasting_rate(), 0.0).max(self.size_with_spare_workers());
         round_up(workers).max(if self.backlog > 0.0 { 1.0 } else { 0.0 })
     }
 
@@ -111,10 +117,12 @@ impl Forecast<'_> {
             ARRIVAL_MARGIN * (self.demand.variance * drain_time).sqrt()
         };
         // Add the workers that clear the rest in time, but no more than one slot for each waiting job.
-        let for_backlog = self
+        let workers_for_backlog = self
             .load((self.backlog - cleared_by_lulls) / drain_time)
             .min(self.backlog / self.setting.concurrency);
-        let to_drain_backlog = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
+        // `load` converts jobs per second to workers. The tolerance keeps a small excess from being rounded
+        // up to another worker.
+        let to_drain_backlog = self.load(self.lasting_rate()) + workers_for_backlog - DRAIN_TOLERANCE;
         let to_start_in_time = self.workers_for(PLANNED_WAIT, HORIZON, rate, ARRIVAL_MARGIN);
         round_up(to_start_in_time.max(to_drain_backlog)).max(self.smallest_safe_size())
     }
@@ -127,7 +135,7 @@ impl Forecast<'_> {
         let demand = self.demand;
         // Estimates from a short history are unreliable, so aim for a shorter wait at first.
         let history_shortness = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
-        let target_wait =
+        let planned_wait =
             wait * wait_fraction / (1.0 + (history_shortness * history_shortness).min(MAX_DOUBT));
         // No deadline can be earlier than new workers could meet it.
         let earliest_deadline = PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval);
@@ -139,15 +147,17 @@ impl Forecast<'_> {
         // A cohort is the jobs that arrived in one period. Jobs start in order, so each cohort, from the
         // newest to the oldest, waits for all older jobs (ANA-G1).
         for cohort in demand.cohorts.iter().rev() {
-            let deadline = cohort.from.midpoint(cohort.until) + target_wait - now;
+            let deadline = cohort.from.midpoint(cohort.until) + planned_wait - now;
             workers = workers
                 .max(self.workers_to_start(jobs_ahead * cost_fraction, deadline.max(earliest_deadline)));
             jobs_ahead = (jobs_ahead - cohort.jobs).at_least_zero();
         }
 
-        let horizon_end = (horizon * (self.reaction_time() + wait)).max(earliest_deadline).max(target_wait);
+        let horizon_end = (horizon * (self.reaction_time() + wait)).max(earliest_deadline).max(planned_wait);
         // Jobs that arrive within this time must start before the horizon ends.
-        let arrival_seconds = horizon_end - target_wait;
+        let arrival_seconds = horizon_end - planned_wait;
+        // The standard deviation of the arrivals. It covers at most one reaction time, after which the pool
+        // can have been resized.
         let deviation = (demand.variance * arrival_seconds.min(self.reaction_time())).sqrt();
         let jobs = self.backlog * cost_fraction + rate * arrival_seconds + margin * deviation;
         // The jobs that remain are older than every cohort, so they are already late.
@@ -165,34 +175,36 @@ impl Forecast<'_> {
         let busy_workers = (self.demand.running / concurrency).min(pool.ready());
         let busy_duration = self.setting.pace.map_or(duration, |pace| duration.max(pace.busy_duration));
         let expected_to_finish = busy_workers * concurrency * within / busy_duration;
-        // Fewer jobs than expected may finish, by about the square root of their number.
+        // Fewer jobs than expected may finish, by about the square root of their number. Plan for that many
+        // more jobs, but for no more than are expected to finish or have to start.
         let mut jobs_left = jobs + expected_to_finish.sqrt().min(expected_to_finish).min(jobs);
 
-        // Each group is a number of workers, and the seconds in which each of them can start jobs.
-        let busy = (busy_workers, within * (duration / busy_duration));
-        let idle = (pool.ready() - busy_workers, within + duration);
+        // If the running jobs take longer than usual, their workers have less time for new ones.
+        let busy = WorkerGroup { workers: busy_workers, seconds: within * (duration / busy_duration) };
+        let idle = WorkerGroup { workers: pool.ready() - busy_workers, seconds: within + duration };
         let starting = pool.starting.iter().map(|increase| {
             let ready_in = increase.at + startup - now;
-            (increase.workers, within - ready_in + duration)
+            WorkerGroup { workers: increase.workers, seconds: within - ready_in + duration }
         });
         let groups = [busy, idle].into_iter().chain(starting);
         let starts_per_worker = |time: f64| (concurrency * time / duration).max(MIN_STARTS_PER_WORKER);
 
         // Fill the existing groups in order. Whatever is left needs new workers, which must start up first.
         let mut workers = 0.0;
-        for (count, time) in groups {
-            if jobs_left <= count * starts_per_worker(time) {
-                return workers + jobs_left / starts_per_worker(time);
+        for group in groups {
+            let starts = starts_per_worker(group.seconds);
+            if jobs_left <= group.workers * starts {
+                return workers + jobs_left / starts;
             }
-            jobs_left -= count * starts_per_worker(time);
-            workers += count;
+            jobs_left -= group.workers * starts;
+            workers += group.workers;
         }
         workers + jobs_left / starts_per_worker(within - PLAN_DELAY - startup + duration)
     }
 
     /// Returns the size that covers the jobs which cannot wait for new workers, and spare workers for
     /// them (ANA-G4).
-    fn with_spare_workers(&self) -> f64 {
+    fn size_with_spare_workers(&self) -> f64 {
         let Setting { wait, is_braked, .. } = self.setting;
         let demand = self.demand;
         // Only the part of the reaction time that exceeds the allowed wait needs workers in advance.

@@ -105,10 +105,20 @@ pub(super) struct Context<'a> {
     pub(super) expects_long_jobs: bool,
 }
 
+/// The result of judging one measurement of the throughput.
 pub(super) enum Judgement {
-    /// A longer measurement may decide it.
-    Undecided,
-    Done(Option<Verdict>),
+    /// The measurement continues, because a longer one may decide it.
+    NeedsLongerPeriod,
+    /// The measurement ends without showing whether added workers helped.
+    NoVerdict,
+    Decided(Verdict),
+}
+
+impl Judgement {
+    /// Ends the measurement, with a verdict if there is one.
+    fn end_with(verdict: Option<Verdict>) -> Self {
+        verdict.map_or(Self::NoVerdict, Self::Decided)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -188,10 +198,11 @@ impl ScaleUpEvaluator {
             || matches!(self.check, Check::Trial(trial) if since < trial.drained_at(pool))
     }
 
-    /// Returns the largest pool size that is allowed now, if `wanted` exceeds it. The limit comes from a
-    /// known bottleneck, or from a suspected one that is still being checked. A probe, when due, raises a
-    /// known limit to test whether more workers help again (ANA-L5).
-    pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
+    /// Ends the checks that have expired, and returns the largest pool size that is allowed now, if `wanted`
+    /// (the size that the load needs) exceeds it. The limit comes from a known bottleneck, or from a
+    /// suspected one that is still being checked. A probe, when due, raises a known limit to test whether
+    /// more workers help again (ANA-L5).
+    pub(super) fn update_limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
         self.was_enough = wanted <= pool.size;
         match self.check {
             // A second comparison that takes too long no longer limits the pool.
@@ -245,11 +256,14 @@ impl ScaleUpEvaluator {
     /// means that jobs were waiting throughout. Otherwise the period can only show that workers helped.
     ///
     /// The reference is the last measurement before workers were added. The calm period is the last one in
-    /// which the pool had enough workers. Returns `Undecided` if `period` must grow longer, and `Done(None)`
-    /// if it is used up without a verdict.
+    /// which the pool had enough workers.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
         if let Check::Trial(trial) = self.check {
-            return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
+            return if saturated {
+                self.conclude_trial(trial, period, context)
+            } else {
+                Judgement::NoVerdict
+            };
         }
         let pool = context.pool;
         // The pool may have reached its largest size before any measurement was complete. It then has no
@@ -258,7 +272,7 @@ impl ScaleUpEvaluator {
             && self.is_overloaded_at_full_size(period, context)
             && let Some(calm) = self.collapsed_from(period)
         {
-            return Judgement::Done(self.step_back(calm, period, COLLAPSE_GROWTH, context));
+            return Judgement::end_with(self.step_back(calm, period, COLLAPSE_GROWTH, context));
         }
         // A pool that is still far above its limit cannot be compared with a reference from that limit.
         let is_far_above_limit =
@@ -270,7 +284,7 @@ impl ScaleUpEvaluator {
         }
         // There is nothing to compare with, so this period becomes the reference if it is good enough.
         self.reference = (saturated && period.is_reliable()).then_some(period);
-        Judgement::Done(None)
+        Judgement::NoVerdict
     }
 
     /// Returns whether the pool needs more workers, although it has no limit and nearly all of its workers
@@ -285,28 +299,28 @@ impl ScaleUpEvaluator {
     }
 
     /// Judges a trial, which halved the pool, by comparing `period` at the half size with `trial.crowded` at
-    /// the full size. Limits the pool if the removed workers had not helped. Returns `Undecided` while the
-    /// difference may be noise.
-    fn conclude(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
+    /// the full size. Limits the pool if the removed workers had not helped. The measurement continues while
+    /// the difference may be noise.
+    fn conclude_trial(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
         match trial.verdict(period) {
             Some(Verdict::Helped) => {
                 // Removing workers cost throughput, so there is no bottleneck.
                 self.end_trial(trial, context.now);
                 self.gain = Some(period.gain_per_worker(trial.crowded));
-                Judgement::Done(None)
+                Judgement::NoVerdict
             }
             Some(Verdict::DidNotHelp) => {
                 let before = trial.suspicion.before;
                 // Half of the workers did about as well, which confirms the bottleneck.
-                let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
+                let verdict = self.record_bottleneck(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
                 // Shorter jobs during the trial would look the same. Keep its measurement, so that the limit
                 // is lifted if the throughput falls below it.
                 if let Some(bottleneck) = &mut self.bottleneck {
                     bottleneck.crowded = Some(period);
                 }
-                Judgement::Done(Some(verdict))
+                Judgement::Decided(verdict)
             }
-            None => Judgement::Undecided,
+            None => Judgement::NeedsLongerPeriod,
         }
     }
 
@@ -338,8 +352,7 @@ impl ScaleUpEvaluator {
 
     /// Decides whether the workers that were added since `reference` raised the throughput (ANA-L3).
     ///
-    /// `saturated` means that jobs were waiting throughout `period`. Returns `Undecided` if `period` must
-    /// grow longer, and `Done(None)` if it is used up without a verdict.
+    /// `saturated` means that jobs were waiting throughout `period`.
     fn compare(
         &mut self,
         reference: Period,
@@ -348,6 +361,7 @@ impl ScaleUpEvaluator {
         context: Context<'_>,
     ) -> Judgement {
         let Context { now, pool, .. } = context;
+        // The pool's size shows the workers that were requested, and `growth` those that are really working.
         let requested_growth = pool.size / reference.workers.max(1.0);
         let growth = reference.growth(period);
         let is_pool_larger = requested_growth >= JUDGED_GROWTH;
@@ -357,21 +371,21 @@ impl ScaleUpEvaluator {
         let has_gained_enough = are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN;
         if has_gained_enough {
             if saturated && self.may_probe_gain_be_noise(reference, period) {
-                return Judgement::Undecided;
+                return Judgement::NeedsLongerPeriod;
             }
-            return Judgement::Done(self.accept(reference, period, growth, context));
+            return Judgement::end_with(self.record_gain(reference, period, growth, context));
         }
         if !saturated {
-            return Judgement::Done(None); // Without waiting jobs, the throughput only measures the arrivals.
+            return Judgement::NoVerdict; // Without waiting jobs, the throughput only measures the arrivals.
         }
         // An earlier comparison showed no gain either, and paused the growth until this one.
         if let Check::Pause(Suspicion { before, .. }) = self.check {
-            return Judgement::Done(self.compare_again(before, reference, period, context));
+            return Judgement::end_with(self.compare_again(before, reference, period, context));
         }
         if are_new_workers_busy {
             self.judge_low_gain(reference, period, growth, context)
         } else {
-            Judgement::Done(self.await_new_workers(reference, period, context))
+            Judgement::end_with(self.await_new_workers(reference, period, context))
         }
     }
 
@@ -411,6 +425,7 @@ impl ScaleUpEvaluator {
             }
             return None;
         }
+        // Nearly all slots are in use: too few are idle to count as growth.
         let are_all_workers_busy = JUDGED_GROWTH * period.busy() > pool.size * concurrency;
         if are_all_workers_busy {
             // The reference must already have included the added workers.
@@ -418,13 +433,13 @@ impl ScaleUpEvaluator {
             return None;
         }
         let growth = None; // The added workers never began to work.
-        Some(self.reject(reference, period, growth, context))
+        Some(self.record_bottleneck(reference, period, growth, context))
     }
 
     /// Judges new workers that are busy, but raised the throughput too little. `growth` is the factor by
     /// which the workers have grown since `reference`.
     ///
-    /// Returns `Undecided` while the shortfall may be noise. Otherwise limits the pool, or pauses its growth
+    /// Keeps measuring while the shortfall may be noise. Otherwise limits the pool, or pauses its growth
     /// without a verdict. A probe is a test of a size above a known bottleneck's limit.
     fn judge_low_gain(
         &mut self,
@@ -435,20 +450,21 @@ impl ScaleUpEvaluator {
     ) -> Judgement {
         // A known bottleneck needs less evidence.
         let significance = if self.bottleneck.is_some() { NOISE } else { SIGNIFICANCE };
+        // The throughput is not significantly below what proportional growth would give.
         let may_scale_linearly = reference.deviation(period, growth) > -significance;
         if may_scale_linearly && !self.is_long_probe(reference, period) {
-            return Judgement::Undecided;
+            return Judgement::NeedsLongerPeriod;
         }
         // A failed probe needs no second comparison, and a stalled pool finishes too few jobs for one.
         if self.bottleneck.is_some() || !period.is_reliable() {
-            return Judgement::Done(Some(self.reject(reference, period, Some(growth), context)));
+            return Judgement::Decided(self.record_bottleneck(reference, period, Some(growth), context));
         }
         // The jobs may just have become longer, so only stop the growth until a second comparison.
         let Context { now, pool, startup, .. } = context;
         let expires_at = now + self.time_to_begin(startup) + SUSPICION_DURATIONS * period.duration();
         self.check = Check::Pause(Suspicion { size: pool.size, before: reference, expires_at });
         self.reference = Some(period);
-        Judgement::Done(None)
+        Judgement::NoVerdict
     }
 
     /// Makes the second comparison, after a first one showed no gain from added workers. `before` is the
@@ -474,7 +490,7 @@ impl ScaleUpEvaluator {
         }
         let growth = before.growth(period).max(JUDGED_GROWTH);
         if before.gain(period, growth) >= MIN_GAIN {
-            self.accept(before, period, growth, context)
+            self.record_gain(before, period, growth, context)
         } else {
             self.step_back(before, period, growth, context)
         }
@@ -483,7 +499,7 @@ impl ScaleUpEvaluator {
     /// Records that added workers helped: from `before` to `period`, the workers grew by the factor `growth`
     /// and the throughput followed. Returns `Helped`, or `None` if further workers are still starting and so
     /// were not measured.
-    fn accept(
+    fn record_gain(
         &mut self,
         before: Period,
         period: Period,
@@ -530,6 +546,7 @@ impl ScaleUpEvaluator {
         growth: f64,
         context: Context<'_>,
     ) -> Option<Verdict> {
+        // This is the limit that a bottleneck would set.
         let (_, limit) = self.best_size(before, period);
         let cooldown = if let Check::Cooldown(until) = self.check { Some(until) } else { None };
         // A recent trial showed no bottleneck, so wait before trying again.
@@ -540,14 +557,15 @@ impl ScaleUpEvaluator {
         // Only one more trial follows a cooldown.
         let is_last = cooldown.is_some();
         let trial = Trial { is_last, ..Trial::new(before, period, shrink_deadline, context.pool) };
-        let is_limit_below_half = limit < trial.suspicion.size;
+        let half_size = trial.suspicion.size;
+        let is_limit_below_half = limit < half_size;
         // Long jobs look like a bottleneck at one size, so try half of the workers before removing more.
         if context.expects_long_jobs && self.bottleneck.is_none() && is_limit_below_half {
             self.start_over();
             self.check = Check::Trial(trial);
             return None;
         }
-        Some(self.reject(before, period, Some(growth), context))
+        Some(self.record_bottleneck(before, period, Some(growth), context))
     }
 
     /// Returns the measurement to return to, and the size that would reach the throughput of `period` if it scaled linearly.
@@ -564,7 +582,7 @@ impl ScaleUpEvaluator {
     /// `period` did not help (ANA-L4). Schedules a probe, which will test a larger size again. `growth` is
     /// the factor by which the working workers grew, or `None` if the added ones never started. Always
     /// returns `DidNotHelp`.
-    fn reject(
+    fn record_bottleneck(
         &mut self,
         before: Period,
         period: Period,
@@ -615,12 +633,14 @@ impl ScaleUpEvaluator {
         }
         // A similar measurement extends the reference, and a different one replaces it.
         let is_alike = deviation.abs() < NOISE && period.workers >= MIN_SIMILAR_RATIO * reference.workers;
-        let weight = if is_alike { (MAX_REFERENCE_SECONDS / reference.seconds).min(1.0) } else { 0.0 };
+        let reference_weight =
+            if is_alike { (MAX_REFERENCE_SECONDS / reference.seconds).min(1.0) } else { 0.0 };
+        // The reference stands for the pool before any growth, so it keeps the smaller number of workers.
         let workers = period.workers.min(reference.workers);
         let has_no_more_workers = period.workers <= MAX_SIMILAR_RATIO * reference.workers
             || period.busy() <= MAX_SIMILAR_RATIO * reference.busy();
         if has_no_more_workers {
-            self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
+            self.reference = Some(Period { workers, ..period.with_earlier(reference, reference_weight) });
         }
 
         self.review_bottleneck(now, deviation);
@@ -632,13 +652,13 @@ impl ScaleUpEvaluator {
     fn review_bottleneck(&mut self, now: f64, deviation: f64) {
         let Some(bottleneck) = &mut self.bottleneck else { return };
         let Some(current_reference) = self.reference else { return };
-        let did_help = |crowded: Period| {
+        let had_extra_workers_helped = |crowded: Period| {
             let growth = current_reference.growth(crowded);
             growth >= JUDGED_GROWTH
                 && current_reference.gain(crowded, growth) >= FULL_GAIN
                 && current_reference.deviation(crowded, SAME_THROUGHPUT) >= NOISE
         };
-        if bottleneck.crowded.is_some_and(did_help) {
+        if bottleneck.crowded.is_some_and(had_extra_workers_helped) {
             // The throughput fell with the limit, so the jobs had become longer for another reason.
             self.bottleneck = None;
             self.calm = None;

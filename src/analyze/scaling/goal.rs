@@ -55,21 +55,27 @@ impl GoalController {
     ) -> Decision {
         let demand = &self.demand;
         let size = setting.pool.size;
-        let low = Forecast { demand, setting, backlog: min_backlog };
-        let high = Forecast { backlog: max_backlog.unwrap_or(min_backlog), ..low };
+        let at_min_backlog = Forecast { demand, setting, backlog: min_backlog };
+        let at_max_backlog = Forecast { backlog: max_backlog.unwrap_or(min_backlog), ..at_min_backlog };
         let is_stalled = min_backlog > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
-        let sufficient = size_to_keep(high, min_backlog, max_backlog, is_stalled);
+        let sufficient_size = size_to_keep(at_max_backlog, min_backlog, max_backlog, is_stalled);
         // ANA-G6: the brake changes only if the whole range of the backlog calls for it.
-        let brakes =
-            if setting.is_braked { max_backlog.is_none() || !high.may_release() } else { low.must_brake() };
-        let expected_wait = low.expected_wait();
+        let brakes = if setting.is_braked {
+            max_backlog.is_none() || !at_max_backlog.may_release()
+        } else {
+            at_min_backlog.must_brake()
+        };
+        let expected_wait = at_min_backlog.expected_wait();
 
-        let must_grow = low.smallest_safe_size() > size || must_drain_backlog(low, expected_wait);
-        let grown_size = low.sufficient_size(demand.slow_rate + low.lasting_rise());
+        let must_grow =
+            at_min_backlog.smallest_safe_size() > size || must_drain_backlog(at_min_backlog, expected_wait);
+        let grown_size = at_min_backlog.sufficient_size(demand.slow_rate + at_min_backlog.lasting_rise());
         // ANA-G9: in a stall, the job duration is unknown, so every job gets a slot.
-        let stall_minimum = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
+        let stall_minimum = if is_stalled { workers_for_all_jobs(at_min_backlog) } else { 0.0 };
 
-        let shrunk_size = self.largest_recent_size(setting, sufficient).max(size_with_free_slot(setting));
+        // The pool shrinks only to the largest size that it has recently needed.
+        let shrunk_size =
+            self.record_sufficient_size(setting, sufficient_size).max(size_with_free_slot(setting));
         let size = if must_grow {
             grown_size
         } else if is_worth_shrinking(setting, shrunk_size) {
@@ -89,7 +95,10 @@ impl GoalController {
         max_jobs: Option<f64>,
     ) -> Decision {
         let workers = |jobs: f64| (jobs / setting.concurrency).ceil();
-        let recently_needed = self.largest_recent_size(setting, max_jobs.map_or(setting.pool.size, workers));
+        // The pool shrinks only to the largest size that it has recently needed, and grows only for
+        // `min_jobs`.
+        let recently_needed =
+            self.record_sufficient_size(setting, max_jobs.map_or(setting.pool.size, workers));
         let size = recently_needed.min(setting.pool.size).max(workers(min_jobs));
         // No wait can be predicted, so the brake is never engaged, and is released once every job has a ready slot.
         let brakes = setting.is_braked && max_jobs.is_none_or(|jobs| workers(jobs) > setting.pool.ready());
@@ -98,14 +107,14 @@ impl GoalController {
 
     /// Records that `size` workers suffice now, and returns the largest size that was needed recently, which
     /// delays shrinking (ANA-G5).
-    fn largest_recent_size(&mut self, setting: Setting<'_>, size: f64) -> f64 {
+    fn record_sufficient_size(&mut self, setting: Setting<'_>, size: f64) -> f64 {
         let Setting { now, startup, pool, .. } = setting;
         // A pool that has changed often keeps its workers for longer.
         let churn = pool.recent_changes / CHANGES_THAT_DOUBLE_KEEP;
         let churn_factor = 1.0 + churn * churn * churn * churn;
-        let period = (KEEP * startup.max(self.demand.interval) * churn_factor).min(MAX_KEEP);
+        let keep_seconds = (KEEP * startup.max(self.demand.interval) * churn_factor).min(MAX_KEEP);
         // The queue is a sliding maximum: its sizes fall from front to back.
-        self.sufficient.retain(|(at, earlier)| *earlier > size && at + period >= now);
+        self.sufficient.retain(|(at, earlier)| *earlier > size && at + keep_seconds >= now);
         let is_full = self.sufficient.len() >= MAX_KEPT_SIZES;
         // Extending the life of the last, larger size errs on the side of keeping workers.
         if is_full && let Some((newest_at, _)) = self.sufficient.back_mut() {
@@ -142,26 +151,26 @@ fn is_worth_shrinking(setting: Setting<'_>, shrunk_size: f64) -> bool {
     shrunk_size < setting.pool.size * (1.0 - min_decrease_fraction)
 }
 
-/// Returns the size below which the pool must not shrink in this window. `high` is the forecast for the
+/// Returns the size below which the pool must not shrink in this window. `forecast` is that for the
 /// largest known backlog. `max_backlog` is `None` if the backlog has no upper bound.
-fn size_to_keep(high: Forecast<'_>, min_backlog: f64, max_backlog: Option<f64>, is_stalled: bool) -> f64 {
-    let Forecast { demand, setting, .. } = high;
+fn size_to_keep(forecast: Forecast<'_>, min_backlog: f64, max_backlog: Option<f64>, is_stalled: bool) -> f64 {
+    let Forecast { demand, setting, .. } = forecast;
     let size = setting.pool.size;
-    let mut sufficient = size_for_lasting_load(high);
-    if demand.duration() > high.reaction_time() {
+    let mut sufficient = size_for_lasting_load(forecast);
+    if demand.duration() > forecast.reaction_time() {
         // Removing a worker with a long job would save nothing, or would kill the job.
         sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
     }
     if is_stalled {
-        sufficient = sufficient.max(workers_for_all_jobs(high));
+        sufficient = sufficient.max(workers_for_all_jobs(forecast));
     }
     let uses_rules_4 = setting.pace.is_some();
     let do_jobs_fail_to_start = min_backlog > 0.0 && demand.running < MIN_RUNNING_JOBS;
     if uses_rules_4 && do_jobs_fail_to_start {
         // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
-        sufficient = sufficient.max(workers_for_all_jobs(high).min(size));
+        sufficient = sufficient.max(workers_for_all_jobs(forecast).min(size));
     }
-    if max_backlog.is_none() || is_load_unmeasured(high) {
+    if max_backlog.is_none() || is_load_unmeasured(forecast) {
         // Nothing shows that fewer workers suffice.
         sufficient = sufficient.max(size);
     }

@@ -98,12 +98,15 @@ impl Scaler {
             | Model::CheckedGoal(GoalModel { controller, wait, .. }, _) => {
                 let demand = &controller.demand;
                 let job_duration = demand.has_duration().then(|| time.millis(demand.duration()));
+                // The reaction time is shown only if it exceeds the allowed wait, so that a burst can miss
+                // the goal.
                 let reaction_time = whole_seconds(demand.reaction_time(startup));
                 (job_duration, (reaction_time > *wait).then_some(reaction_time))
             }
             Model::Capacity { .. } => (None, None),
         };
         let checks = self.model.checks();
+        // The measured concurrency is shown only if it is far from the configured one.
         let expected_ratios = 1.0 / NOTABLE_CONCURRENCY_RATIO..NOTABLE_CONCURRENCY_RATIO;
         LearnedScaling {
             startup: whole_seconds(startup),

@@ -7,7 +7,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    demand::Samples,
+    demand::{FinishedJobs, Samples},
     gain::{Context, Judgement, ScaleUpEvaluator},
     period::{JUDGED_GROWTH, MIN_JOBS, MIN_SECONDS, Period, Verdict},
     pool::{Increase, MAX_INCREASES, Pool},
@@ -153,14 +153,20 @@ impl Learner {
     }
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it.
-    pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, assumed: Assumed) -> Option<f64> {
-        self.judge.limit(now, wanted, pool, self.startup(assumed))
+    pub(super) fn update_limit(
+        &mut self,
+        now: f64,
+        wanted: f64,
+        pool: &Pool,
+        assumed: Assumed,
+    ) -> Option<f64> {
+        self.judge.update_limit(now, wanted, pool, self.startup(assumed))
     }
 
     /// Learns from a window, and returns a verdict if it completes the measurement of a larger pool.
     pub(super) fn observe(&mut self, samples: Samples, pool: &Pool, assumed: Assumed) -> Option<Verdict> {
         let Samples { now, finished, backlog, .. } = samples;
-        let (jobs, work) = finished?;
+        let FinishedJobs { jobs, work } = finished?;
         let previous_samples = self.sampled.replace((now, backlog, pool.ready()));
         // The first samples only start a period.
         let (since, earlier_backlog, earlier_ready) = previous_samples?;
@@ -202,8 +208,8 @@ impl Learner {
         let judgement = self.judge.judge(latest, saturated, context);
         self.start_over();
         match judgement {
-            Judgement::Done(verdict) => verdict,
-            Judgement::Undecided => None,
+            Judgement::Decided(verdict) => Some(verdict),
+            Judgement::NeedsLongerPeriod | Judgement::NoVerdict => None,
         }
     }
 
@@ -227,7 +233,11 @@ impl Learner {
         self.measure_concurrency(period, context, assumed);
 
         let saturated = true;
-        let Judgement::Done(verdict) = self.judge.judge(period, saturated, context) else { return None };
+        let verdict = match self.judge.judge(period, saturated, context) {
+            Judgement::NeedsLongerPeriod => return None,
+            Judgement::NoVerdict => None,
+            Judgement::Decided(verdict) => Some(verdict),
+        };
         self.period = Period::default();
         verdict
     }
@@ -253,6 +263,7 @@ impl Learner {
             let known = self.concurrency.unwrap_or(assumed.concurrency);
             let measured = period.busy() / pool.size;
             let average = known + (measured - known) / CONCURRENCY_MEMORY;
+            // The floor keeps a wrong measurement from making the pool arbitrarily large.
             self.concurrency = Some(average.max(assumed.concurrency / MAX_CONCURRENCY_SHORTFALL));
         }
     }
@@ -266,6 +277,7 @@ impl Learner {
         let Some(growth) = &mut self.growth else { return };
         let Period { seconds, jobs, work, .. } = last;
         let worker_seconds = work / concurrency;
+        // Work beyond what the earlier workers could do in this time was done by the added ones.
         growth.extra_work += worker_seconds - growth.earlier_size * seconds;
         let duration = work / jobs.max(1.0);
 

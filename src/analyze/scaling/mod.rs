@@ -145,6 +145,7 @@ impl Scaler {
         &self.target
     }
 
+    /// Discards everything that was learned about the pool and its load, and keeps the settings.
     pub(crate) fn reset(&mut self) {
         self.state = ScalerState::default();
         match &mut self.model {
@@ -213,6 +214,8 @@ impl Scaler {
         }
     }
 
+    /// Returns why the scaler cannot recommend the size that the load needs: a bottleneck limits the pool, or
+    /// the model lacks a measurement.
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
         if self.active_bottleneck().is_some() {
             return Some(DetectorNotReady::Bottleneck);
@@ -270,6 +273,7 @@ impl Scaler {
         let readings = match &mut self.model {
             // From rules 4 on, a goal derives the series that the engine does not export.
             Model::CheckedGoal(_, checks) => checks.balance.complete(now, time.speed(), jobs),
+            // These models read arrivals, work, completions and backlog, in that order.
             Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| input.reading(index)),
         };
         let samples = read_samples(now, readings, jobs, time);
@@ -315,9 +319,10 @@ impl Scaler {
     ) -> DetectedSymptom {
         let now = ModelTime::new(moment.length).at(moment.window_end());
         let needed_size = recommendation.size.low;
-        let limit = self.size_limit(now, needed_size.to_f64(), assumed);
+        let limit = self.update_size_limit(now, needed_size.to_f64(), assumed);
         // A limit that only awaits a second measurement is not reported as a bottleneck.
         let has_bottleneck = limit.is_some() && self.state.learner.judge.bottleneck.is_some();
+        // Under a bottleneck, the finding also reports the size that the load would need without it.
         let unlimited = has_bottleneck.then_some(needed_size);
         self.state.newest = Some(Recommendation { unlimited, ..recommendation });
         let size = limit.map_or(recommendation.size, Interval::point);
@@ -329,8 +334,9 @@ impl Scaler {
         }
     }
 
-    /// Returns the largest size that is allowed now, if `wanted` exceeds it.
-    fn size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
+    /// Returns the largest size that is allowed now, if `wanted`, the size that the load needs, exceeds it.
+    /// Abandons the search for a bottleneck while the series are in doubt.
+    fn update_size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
         let learner = &mut self.state.learner;
         let pool = self.state.pool.as_ref()?;
         // Series that may be wrong must not be the reason for a new limit. One from before them still applies.
@@ -340,10 +346,11 @@ impl Scaler {
             learner.interrupt();
             learner.judge.abandon_check(now);
         }
-        learner.limit(now, wanted, pool, assumed).map(to_quantity)
+        learner.update_limit(now, wanted, pool, assumed).map(to_quantity)
     }
 
-    /// Records the pool's size and the brake's position. Returns `None` if the size is unknown.
+    /// Records the pool's size and the position of its brake, a switch that makes jobs cheaper. Returns
+    /// `None` if the size is unknown.
     fn observe_targets(&mut self, now: f64, assumed: Assumed, states: TargetStates<'_>) -> Option<()> {
         let size = f64::from(states(&self.target)?.numeric_value()?);
         let ScalerState { pool, learner, is_braked, .. } = &mut self.state;
@@ -444,11 +451,11 @@ fn decide(
         && lacks_completions
     {
         let jobs = running.plus(waiting);
-        let most = (!is_doubtful).then(|| to_float(jobs.high));
-        controller.decide_without_counts(setting, to_float(jobs.low), most)
+        let upper_bound = (!is_doubtful).then(|| to_float(jobs.high));
+        controller.decide_without_counts(setting, to_float(jobs.low), upper_bound)
     } else {
-        let most = (!is_doubtful && has_complete_rates).then(|| to_float(waiting.high));
-        controller.decide(setting, to_float(waiting.low), most)
+        let upper_bound = (!is_doubtful && has_complete_rates).then(|| to_float(waiting.high));
+        controller.decide(setting, to_float(waiting.low), upper_bound)
     }
 }
 
@@ -502,7 +509,8 @@ fn learn_demand(
         samples.arrivals = None; // ANA-G8: this silence does not mean zero arrivals.
     }
 
-    let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
+    let is_count_frozen =
+        checks.as_deref_mut().is_some_and(|checks| checks.update_count_freeze(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
     let finished = if is_count_frozen { None } else { samples.finished };
     // A backlog that may be empty does not show that the workers are busy.

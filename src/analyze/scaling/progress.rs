@@ -117,6 +117,7 @@ impl Progress {
         let departed_since_stall =
             self.unfinished.map_or(0.0, |(_, jobs)| (jobs - max_jobs_in_pool).min(slots));
         let departed = departed_recently.max(departed_since_stall);
+        // Only more departures than there are waiting jobs count as proof that an export was lost.
         let are_exports_lost = self.lacks_export && departed > demand.backlog;
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
@@ -129,7 +130,7 @@ impl Progress {
     pub(super) fn count_unfinished(&mut self, samples: Samples) -> Option<f64> {
         self.unfinished.take_if(|(at, _)| samples.now - *at >= LONGEST_JOB);
         let (_, jobs) = self.unfinished.as_mut()?;
-        *jobs += samples.arrivals.unwrap_or(0.0) - samples.finished.map_or(0.0, |(finished, _)| finished);
+        *jobs += samples.arrivals.unwrap_or(0.0) - samples.finished.map_or(0.0, |finished| finished.jobs);
         Some(*jobs)
     }
 
@@ -163,6 +164,8 @@ impl Progress {
         let work: f64 = recent.iter().map(|period| period.work).sum();
         let finished: f64 = recent.iter().map(|period| period.finished).sum();
         Pace {
+            // Work per finished job is the recent duration. Only a fraction of it is taken as the lower
+            // bound.
             busy_duration: RECENT_SHARE * work / finished.max(1.0),
             is_stalled: self.is_stalled(),
             backlog_age: self.backlog_age,

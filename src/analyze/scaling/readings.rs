@@ -1,6 +1,6 @@
 //! Converts a window's readings and times into the numbers with which a model computes.
 
-use super::demand::Samples;
+use super::demand::{FinishedJobs, Samples};
 use crate::detector_io::DetectorInput;
 use quorate_documents::{finding::Interval, policy::JobSeries, reading::IndicatorReading};
 use quorate_types::{Millis, Quantity, UnixMillis};
@@ -19,6 +19,7 @@ pub(super) struct JobReadings {
 }
 
 impl JobReadings {
+    /// Sorts a window's readings by what they count. `series` lists that for each reading, in order.
     pub(super) fn new(series: &[JobSeries], input: &DetectorInput<'_>) -> Self {
         let reading = |wanted: JobSeries| wanted.position_in(series).map(|position| input.reading(position));
         Self {
@@ -96,7 +97,7 @@ pub(super) fn read_samples(
         now,
         arrivals: arrived,
         is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || (is_silent && !is_idle),
-        finished: finished_jobs.zip(work_in_model_seconds),
+        finished: finished_jobs.zip(work_in_model_seconds).map(|(jobs, work)| FinishedJobs { jobs, work }),
         backlog: to_float(waiting.median),
         running: jobs.running.and_then(|running| running.value()).map(|running| to_float(running.median)),
         // Without a work counter, the work is derived from the gauge, and so includes unfinished jobs.

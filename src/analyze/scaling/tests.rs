@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Contradiction, GoalController, GoalModel, LearnedScaling, Model, Scaler, ScalerState,
     checks::Checks,
-    demand::{Demand, Samples},
+    demand::{Demand, FinishedJobs, Samples},
 };
 use crate::detector_io::{DetectorInput, WindowContext};
 use quorate_documents::{
@@ -239,7 +239,7 @@ fn a_slowdown_with_the_brake_on_or_off_is_forgotten() {
             demand.set_braked(is_braked);
             for _ in 0..windows {
                 now += 10.0;
-                let finished = Some((200.0, 200.0 * duration));
+                let finished = Some(FinishedJobs { jobs: 200.0, work: 200.0 * duration });
                 demand.observe(
                     Samples {
                         now,

@@ -55,7 +55,8 @@ impl Trial {
         if growth < JUDGED_GROWTH || is_too_short {
             return None;
         }
-        // Either verdict needs a difference that is larger than noise.
+        // `gain` and `deviation` compare the full size against the half size. Either verdict needs a
+        // difference that is larger than noise.
         if period.gain(self.crowded, growth) >= MIN_GAIN {
             let same_throughput = 1.0;
             let was_clearly_faster = period.deviation(self.crowded, same_throughput) >= NOISE;

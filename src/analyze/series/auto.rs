@@ -190,6 +190,8 @@ impl JumpDetector {
         }
         self.samples += 1;
         let forecast = previous + self.trend; // AUTO-1
+        // The scale is the size of the recurring forecast errors. One near zero would make every change a
+        // jump.
         let has_usable_scale =
             self.samples >= WARM_UP_SAMPLES && self.scale > MIN_RELATIVE_SCALE * (value.abs() + 1.0);
         let verdict = if has_usable_scale {
@@ -305,6 +307,8 @@ impl JumpDetector {
         {
             self.remember(step);
         }
+        // The caller has removed the jump. It is stored again only while it can still be undone or become a
+        // step.
         let may_recover = jump.samples < MAX_RECOVERY_SAMPLES;
         let may_become_step = jump.step.is_some();
         if may_recover || may_become_step {
@@ -347,6 +351,8 @@ impl JumpDetector {
         let limited = if self.scale > 0.0 { error.min(self.scale) } else { error };
         self.mean_error +=
             (limited - self.mean_error) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
+        // The trend is a moving average of the changes, each limited to half of the scale for the same
+        // reason.
         self.trend += (change.clamp(-self.scale / 2.0, self.scale / 2.0) - self.trend) * TREND_SMOOTHING;
         if self.trend.abs() < 1e-6 * self.scale {
             // The remainder of a decayed trend would show up in the predictions for a constant series.

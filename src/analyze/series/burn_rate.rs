@@ -111,6 +111,7 @@ impl BurnRate {
         let errors = errors.to_f64().clamp(0.0, events);
         let first = *self.first_sample_at.get_or_insert(at);
         let history_length = at.since(first);
+        // The strongest alert condition so far: its strength, and what it saw.
         let mut worst: Option<(f64, Anomaly)> = None;
         for ((long, short), (allowed_rate, ..)) in self.windows.iter_mut().zip(ALERT_CONDITIONS) {
             long.push(at, errors, events);
@@ -123,7 +124,7 @@ impl BurnRate {
             let long_rate = long.error_ratio() / self.budget;
             let short_rate = short.error_ratio() / self.budget;
             let strength = long_rate.min(short_rate) / allowed_rate;
-            if worst.is_none_or(|(before, _)| strength > before) {
+            if worst.is_none_or(|(worst_strength, _)| strength > worst_strength) {
                 let hours = duration_to_seconds(long.length) / 3600.0;
                 let anomaly =
                     Anomaly::Burning { long: long_rate, short: short_rate, allowed: allowed_rate, hours };

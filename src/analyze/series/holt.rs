@@ -78,13 +78,14 @@ impl Holt {
         // HOLT-4: cap the error, so that one spike has little lasting effect.
         let max_error = if is_warmed_up { MAX_ERROR_RATIO * usual } else { f64::MAX };
         self.update(predicted, error.clamp(-max_error, max_error));
-        let largest = self.largest_error * PEAK_DECAY;
-        self.largest_error = largest.max(error.abs());
+        let largest_recent_error = self.largest_error * PEAK_DECAY;
+        self.largest_error = largest_recent_error.max(error.abs());
         if !is_warmed_up {
             return DetectorVerdict::QUIET;
         }
         // HOLT-3: the error must also exceed the largest recent one, so that a pattern is not reported again.
-        let strength = error.abs() / (ERROR_THRESHOLD_FACTOR * usual).max(PEAK_THRESHOLD_FACTOR * largest);
+        let strength =
+            error.abs() / (ERROR_THRESHOLD_FACTOR * usual).max(PEAK_THRESHOLD_FACTOR * largest_recent_error);
         DetectorVerdict::new(
             strength,
             Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },

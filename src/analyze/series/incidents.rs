@@ -68,6 +68,14 @@ struct RememberedIncident {
     recurrences: f64,
 }
 
+/// How a value relates to the remembered incidents.
+struct IncidentMatch {
+    /// Whether the value is within the tolerance of an incident.
+    is_known: bool,
+    /// Whether that incident had been over for long enough to count as happening again.
+    is_recurrence: bool,
+}
+
 impl IncidentDetector {
     /// Creates a detector that has seen no samples.
     #[must_use]
@@ -87,18 +95,18 @@ impl IncidentDetector {
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let mean = self.novelty.long_mean();
-        let novel = self.novelty.score_and_learn(sample);
+        let novelty_finding = self.novelty.score_and_learn(sample);
         // The first sample has no mean to be compared with.
         let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
-        let (is_known, is_recurrence) = self.match_incidents(value);
-        let is_strong_finding = novel.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH);
+        let IncidentMatch { is_known, is_recurrence } = self.update_incidents(value);
+        let is_strong_finding = novelty_finding.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH);
         if is_strong_finding && !is_known {
             self.remember_incident(value, distance);
         }
         let usual = self.usual_distance.mean();
         self.usual_distance.push(distance, MOVING_AVERAGE_SAMPLES);
-        let verdict = novel.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
+        let verdict = novelty_finding.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
             DetectorVerdict::new(strength / threshold_factor(self.sensitivity), explanation)
         });
         // INCIDENTS-2: a repeated incident is no longer novel, but must still be reported.
@@ -132,9 +140,9 @@ impl IncidentDetector {
             && usual_distance.is_valid()
     }
 
-    /// Updates the remembered incidents. Returns whether the value matches one, and whether that match is a
-    /// recurrence.
-    fn match_incidents(&mut self, value: f64) -> (bool, bool) {
+    /// Compares the value with the remembered incidents, updates their counters, and forgets those that have
+    /// become normal.
+    fn update_incidents(&mut self, value: f64) -> IncidentMatch {
         let mut is_known = false;
         let mut is_recurrence = false;
         for incident in &mut self.incidents {
@@ -157,7 +165,7 @@ impl IncidentDetector {
         self.incidents.retain(|incident| {
             incident.matching_samples < MAX_INCIDENT_SAMPLES && incident.recurrences < MAX_RECURRENCES
         });
-        (is_known, is_recurrence)
+        IncidentMatch { is_known, is_recurrence }
     }
 }
 

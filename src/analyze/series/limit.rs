@@ -90,6 +90,8 @@ impl LimitForecast {
         self.last_sample_at = Some(sample.at);
         self.samples = self.samples.saturating_add(1);
         self.sums.advance_time(elapsed_hours);
+        // The line is fitted to the values relative to the limit, so it reaches the limit where it crosses
+        // zero.
         self.sums.add(value - self.limit);
         // LIMIT-4: the first samples only train the detector.
         if self.samples <= WARM_UP_SAMPLES {

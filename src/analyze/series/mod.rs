@@ -248,6 +248,7 @@ impl SeriesDetector {
         }
     }
 
+    /// Discards what the detector has learned, and keeps its settings.
     pub(crate) fn reset(&mut self) {
         match self {
             Self::Novelty(detector) => **detector = Novelty::new(),

@@ -292,15 +292,16 @@ impl Novelty {
         let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = inputs;
         // NOVELTY-4: the distance is scaled by how much the series usually varies.
         let usual = self.usual_distance.mean();
-        let unit =
+        let variation =
             (USUAL_DISTANCE_WEIGHT * usual + RESOLUTION_FRACTION * range + STEP_WEIGHT * self.step.mean)
                 .max(MIN_DIVISOR);
         // NOVELTY-7: a distance that recent samples have often reached is not reported.
-        let unit = unit.max(PEAK_THRESHOLD_FACTOR * self.peaks.frequent_distance() / STRENGTH_THRESHOLD);
+        let variation =
+            variation.max(PEAK_THRESHOLD_FACTOR * self.peaks.frequent_distance() / STRENGTH_THRESHOLD);
         // A short history is unreliable.
         let confidence = count_to_f64(samples) / (count_to_f64(samples) + HALF_CONFIDENCE_SAMPLES);
         // NOVELTY-6: a linear series reaches new values all the time, so those near its line count less.
-        let strength = (distance - usual).at_least_zero() / unit * confidence * trend_factor;
+        let strength = (distance - usual).at_least_zero() / variation * confidence * trend_factor;
         // NOVELTY-5: an alarm is followed by a cooldown.
         if strength <= 0.0 || !self.alarm.allows_next_alarm(strength, samples) {
             return None;

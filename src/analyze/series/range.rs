@@ -40,6 +40,7 @@ impl RangeDetector {
         // RANGE-3: every value extends the range, so a lasting new level is reported once.
         self.range = Some((low.min(value), high.max(value)));
         self.samples = self.samples.saturating_add(1);
+        // The end of the earlier range that the value is beyond, if it is outside that range.
         let end = if value > high { high } else { low };
         // RANGE-1: the first samples only train the detector.
         if self.samples <= WARM_UP_SAMPLES || (low..=high).contains(&value) {
@@ -49,6 +50,7 @@ impl RangeDetector {
         let width = high - low;
         // RANGE-2: if all earlier values were equal, any other value has the maximum strength.
         let strength = if width > 0.0 { excess / (THRESHOLD_FRACTION * width) } else { f64::MAX };
+        // The division can overflow, and an infinite strength has no score.
         let strength = strength.min(1e12);
         DetectorVerdict::new(
             strength,

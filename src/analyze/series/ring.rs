@@ -41,6 +41,8 @@ impl MeanRingBuffer {
         }
     }
 
+    /// Returns whether a decoded buffer has this `capacity`, a position inside it, and only numbers that real
+    /// samples could produce.
     pub(super) fn is_valid(&self, capacity: u32) -> bool {
         let is_full = self.values.len() == capacity as usize;
         // `next` starts to move only once the buffer is full.

@@ -138,9 +138,9 @@ impl Stall {
         let waited = self.waiting_since.map_or(0.0, |since| duration_to_seconds(at.since(since)));
         let usual = self.usual_interval_s;
         // The interval may include idle time, so it may raise the usual interval only slowly.
-        let growth =
+        let max_growth =
             if self.completions < WARM_UP_COMPLETIONS { WARM_UP_GROWTH } else { 1.0 / INTERVAL_DECAY };
-        let capped = interval.min(if usual > 0.0 { usual * growth } else { MAX_FIRST_INTERVAL_S });
+        let capped = interval.min(if usual > 0.0 { usual * max_growth } else { MAX_FIRST_INTERVAL_S });
         // The time for which work was waiting has no idle part, so it counts in full.
         self.usual_interval_s = (usual * INTERVAL_DECAY).max(waited).max(capped);
         self.completions = self.completions.saturating_add(1);
