@@ -456,7 +456,7 @@ impl ControlTask {
         }
     }
 
-    /// Passes the cycle's findings and plans to each component.
+    /// Passes the findings and plans of one cycle to the timings, metrics, status and events.
     fn on_decision(&mut self, decided: &CycleResult) {
         self.times.record_decision(decided, clock::steady_clock());
         let proven =
@@ -523,6 +523,7 @@ impl ControlTask {
         self.status_builder.restore_from(state);
         self.feed.restore_from(state);
         self.published.publish_state(state);
+        // Publish the status before the outcomes, so that a client that sees an outcome also sees its effect.
         self.publish_status();
         self.published.publish_skipped_outcomes(self.driver.cycle().state());
     }

@@ -117,6 +117,8 @@ impl Replica {
                     // No epoch has ended, so this enters the same one again.
                     self.enter_next_epoch(None).await
                 }
+                // A peer has presented a proof that this epoch has ended, which is verified before it is
+                // stored.
                 ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch(None).await,

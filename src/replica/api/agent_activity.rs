@@ -136,9 +136,9 @@ impl AgentActivityState {
     /// Returns the fault for an agent that fails for these `targets`. Its subject is the first of them.
     fn agent_fault(&self, key: KeyId, targets: &[&TargetId], now: UnixMillis) -> Fault {
         let is_silent = self.is_silent(key, now);
-        let what = if is_silent { "does not report" } else { "cannot read" };
+        let failure = if is_silent { "does not report" } else { "cannot read" };
         let cause = format!(
-            "the agent with keyid {:.12} {what} {}",
+            "the agent with keyid {:.12} {failure} {}",
             key.to_string(),
             format_count(targets.len(), "target")
         );
@@ -299,7 +299,8 @@ impl AgentActivity {
         current.map(|(target, (error, _))| (target.clone(), error.clone())).collect()
     }
 
-    /// Returns the error of each failed plan once.
+    /// Returns the newest engine error of each target whose plan has failed since the last call, so that each
+    /// failure is announced once.
     pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, EngineError)> {
         let mut activity = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut errors = Vec::new();

@@ -60,18 +60,18 @@ async fn get_documents(
         _ => return Err(ApiError::NotFound("the kinds are plans, requests and receipts".to_owned())),
     };
     // The cursor is a height, and the number of that block's documents that were already served.
-    let (from, skip) = match &query?.after {
+    let (start_height, already_served) = match &query?.after {
         Some(cursor) => parse_cursor(cursor)?,
         None => (Height::ZERO, 0),
     };
     let archive = sources.require_archive("an audit export")?;
-    let rows = archive.fetch_documents(kind, (from, skip), limit).await?;
+    let rows = archive.fetch_documents(kind, (start_height, already_served), limit).await?;
 
     let last_row_of_full_page = rows.get(limit - 1);
     let next = last_row_of_full_page.map(|(last_height, _)| {
         // A block's documents can span several pages, so those on earlier pages count too.
         let served = rows.iter().filter(|(height, _)| height == last_height).count();
-        let served_earlier = if *last_height == from { skip as usize } else { 0 };
+        let served_earlier = if *last_height == start_height { already_served as usize } else { 0 };
         format!("{}.{}", last_height.number(), served + served_earlier)
     });
     let has_gaps = archive.fetch_recorded_periods(UnixMillis::ZERO).await?.has_gaps;

@@ -58,6 +58,7 @@ async fn get_conduct_overview(State(api): State<AgentApi>) -> Result<Json<Conduc
     Ok(Json(api.conduct_state()?.overview(&api.members.committee, &api.members.operators)))
 }
 
+/// Serves one replica's conduct record (its case), signed with this replica's key.
 async fn get_conduct_record(
     State(api): State<AgentApi>,
     path: Result<Path<ReplicaIndex>, PathRejection>,
@@ -65,8 +66,8 @@ async fn get_conduct_record(
     let Path(replica) = path?;
     let EpochMembers { operators, committee, key } = &*api.members;
     let conduct = api.conduct_state()?;
-    let log = Arc::clone(&api.evidence.borrow());
-    let case = conduct.build_conduct_case(replica, committee, operators, &log);
+    let evidence_log = Arc::clone(&api.evidence.borrow());
+    let case = conduct.build_conduct_case(replica, committee, operators, &evidence_log);
     case.map(|case| Json(case.sign(key)))
         .ok_or_else(|| ApiError::NotFound(format!("there is no replica {replica}")))
 }

@@ -158,14 +158,18 @@ pub fn router(api: AgentApi) -> Router {
         .merge(openapi::router())
 }
 
-/// Waits up to `seconds` for `look` to find a value among the served plans and heads. Returns `None` on
+/// Waits up to `wait_seconds` for `find` to find a value among the served plans and heads. Returns `None` on
 /// timeout. Also returns early when the replica stops, so that long-polling agents do not delay shutdown.
-async fn poll_feed<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> Option<T>) -> Option<T> {
+async fn poll_feed<T>(
+    api: &AgentApi,
+    wait_seconds: Option<u64>,
+    find: impl Fn(&Feed) -> Option<T>,
+) -> Option<T> {
     let mut feed = api.feed.clone();
     let mut found = None;
-    let wait = Duration::from_secs(seconds.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
+    let wait = Duration::from_secs(wait_seconds.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
     let search = feed.wait_for(|feed| {
-        found = look(feed);
+        found = find(feed);
         found.is_some()
     });
     // A timeout and a closed feed both leave `found` as `None`.

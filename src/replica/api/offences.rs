@@ -48,6 +48,7 @@ async fn list_offences(State(api): State<AgentApi>) -> Json<ProvenOffences> {
     Json(ProvenOffences { evidence })
 }
 
+/// Serves the document that proves one offence, if this replica's log has evidence with that digest.
 async fn get_evidence_document(
     State(api): State<AgentApi>,
     path: Result<Path<Digest>, PathRejection>,

@@ -44,6 +44,8 @@ pub(crate) struct OnCallSources {
 }
 
 impl OnCallSources {
+    /// Creates the shared state. The returned receiver is for the control task, which answers the questions
+    /// that need the control cycle's state.
     pub(crate) fn new(
         recent: RecentHistory,
         lineage: SharedLineageState,
@@ -51,6 +53,8 @@ impl OnCallSources {
         config: &ReplicaConfig,
     ) -> (Self, mpsc::Receiver<Question>) {
         let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
+        // The reader gets a function instead of the URL, so that it reads the current secret for each
+        // connection.
         let archive =
             config.database.clone().map(|url| Arc::new(ArchiveReader::new(move || url.reveal_current())));
         let sources = Self {

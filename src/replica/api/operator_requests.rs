@@ -254,6 +254,8 @@ fn signer_name(api: &AgentApi, key: KeyId) -> String {
     api.in_force.borrow().genesis.governance.proposer_label(key).unwrap_or_default()
 }
 
+/// Returns the label under which a request that fails verification is counted in the metric of refused
+/// documents.
 const fn rejection_label(error: &OperatorRequestError) -> &'static str {
     match error {
         OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_)) => "unknown_key",
@@ -271,6 +273,8 @@ const fn rejection_label(error: &OperatorRequestError) -> &'static str {
     }
 }
 
+/// Converts the error of a request that fails verification: 400 if it is malformed, 413 if it is too large,
+/// and 403 if its signature does not authorize it.
 fn verification_error(error: &OperatorRequestError) -> ApiError {
     match error {
         OperatorRequestError::Envelope(EnvelopeError::UnknownKey(key)) => ApiError::Refused(format!(
@@ -294,6 +298,8 @@ fn verification_error(error: &OperatorRequestError) -> ApiError {
     }
 }
 
+/// Converts the committed state's reason for refusing a request: 404 for an unknown name, 403 for a missing
+/// permission, 400 for invalid content, and 409 for a conflict with the current state.
 fn rejection_error(why: &OperatorRefusal) -> ApiError {
     match why {
         OperatorRefusal::UnknownTarget(_) | OperatorRefusal::NotAnOperator(_) => {

@@ -43,6 +43,8 @@ struct OutdatedAgentsQuery {
     rules: u32,
 }
 
+/// Serves the active agents that do not support the given rules. The list of targets is truncated, but
+/// `count` covers all of them.
 async fn get_outdated_agents(
     State(api): State<AgentApi>,
     query: Result<Query<OutdatedAgentsQuery>, QueryRejection>,

@@ -59,13 +59,13 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
 /// Silences this replica's pages for a name, or ends that silence if the duration is zero.
 async fn post_silence(
     State(api): State<AgentApi>,
-    own: Option<Extension<OwnPager>>,
+    own_pager: Option<Extension<OwnPager>>,
     key: Option<Extension<AuthenticatedKey>>,
     request: Result<Json<SilenceRequest>, JsonRejection>,
 ) -> Result<Json<SilenceResponse>, ApiError> {
     let Json(SilenceRequest { name, duration_ms, reason }) =
         request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
-    let pager = authorize(&api, own, key)?;
+    let pager = authorize(&api, own_pager, key)?;
     // Ending a silence needs no reason, and must work for a name that has since been removed.
     if duration_ms > Millis::ZERO {
         check_reason(&reason).map_err(ApiError::BadRequest)?;
@@ -82,14 +82,15 @@ async fn post_silence(
     Ok(Json(SilenceResponse { until_ms }))
 }
 
+/// Sends a test page through this replica's pager, and returns the result for each destination.
 async fn post_test_page(
     State(api): State<AgentApi>,
-    own: Option<Extension<OwnPager>>,
+    own_pager: Option<Extension<OwnPager>>,
     key: Option<Extension<AuthenticatedKey>>,
     request: Result<Json<TestPageRequest>, JsonRejection>,
 ) -> Result<Json<TestPageResponse>, ApiError> {
     let Json(TestPageRequest {}) = request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
-    let results = authorize(&api, own, key)?.send_test().await.into_iter();
+    let results = authorize(&api, own_pager, key)?.send_test().await.into_iter();
     let destinations =
         results.map(|TestResult { destination, error }| TestPageResult { destination, error }).collect();
     Ok(Json(TestPageResponse { destinations }))
@@ -99,19 +100,19 @@ async fn post_test_page(
 /// that owner's operators.
 fn authorize(
     api: &AgentApi,
-    own: Option<Extension<OwnPager>>,
+    own_pager: Option<Extension<OwnPager>>,
     key: Option<Extension<AuthenticatedKey>>,
 ) -> Result<Pager, ApiError> {
-    let Extension(OwnPager { pager, owner }) = own.ok_or(ApiError::Stopping)?;
+    let Extension(OwnPager { pager, owner }) = own_pager.ok_or(ApiError::Stopping)?;
     // A client without a key has already passed the listener's check: it has a token from this replica's
     // owner, or runs on its machine.
     let Some(Extension(AuthenticatedKey(key))) = key else { return Ok(pager) };
     let operators = &api.members.operators;
-    let party = match operators.find_by_key(key) {
+    let key_owner = match operators.find_by_key(key) {
         Some(operator) => Some(operator.owner.as_str()),
         None => operators.find_owner(key).map(|(name, _)| name),
     };
-    if party == Some(&owner) {
+    if key_owner == Some(&owner) {
         Ok(pager)
     } else {
         Err(ApiError::Refused(format!("this replica belongs to {owner}, whose operators control its pages")))

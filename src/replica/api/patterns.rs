@@ -47,6 +47,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .error_responses(&[malformed]);
 }
 
+/// Serves the patterns in force, each with the keys of the agents that are bound to it.
 async fn get_patterns(State(api): State<AgentApi>) -> Json<ServedPatterns> {
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
@@ -74,6 +75,7 @@ struct MembersQuery {
     after: Option<TargetId>,
 }
 
+/// Serves one page of the targets that are members of a pattern.
 async fn get_members(
     State(api): State<AgentApi>,
     query: Result<Query<MembersQuery>, QueryRejection>,

@@ -98,7 +98,7 @@ async fn get_plans(
     let Query(PlansQuery { target, after, before, wait }) = query?;
     let range = PlanRange::new(after, before);
     let found = poll_feed(&api, wait, |feed| find_plans_in_feed(feed, &target, range.after));
-    let (mut plans_by_seq, is_in_force) = match found.await {
+    let (mut plans_by_seq, is_current_target) = match found.await {
         Some(FeedPlans::Found(plans)) => (plans, true),
         Some(FeedPlans::UnknownTarget) => (PlansBySequence::new(), false),
         // The wait ended without a newer plan.
@@ -118,7 +118,7 @@ async fn get_plans(
     let completed = complete_from_database(&api, archive.as_deref(), &target, range, &mut plans_by_seq).await;
     let unavailable_reason = completed.err().map(|cause| cause.to_string());
     // A removed target is not an error while the database has its plans.
-    if !is_in_force && plans_by_seq.is_empty() {
+    if !is_current_target && plans_by_seq.is_empty() {
         return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     }
     let plans = range.select_page(&plans_by_seq).map(|plan| plan.envelope().clone()).collect();

@@ -72,6 +72,8 @@ struct PoliciesPageQuery {
     offset: Option<usize>,
 }
 
+/// Serves one page of the text of the policies in force, starting at a byte offset, with their status and the
+/// digest of the whole text.
 async fn get_policy_text_page(
     State(api): State<AgentApi>,
     query: Result<Query<PoliciesPageQuery>, QueryRejection>,

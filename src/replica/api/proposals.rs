@@ -71,7 +71,7 @@ async fn get_proposals(
 /// proposers.
 fn build_page(
     cycle: &Cycle,
-    errors: &BTreeMap<TargetId, EngineError>,
+    engine_errors: &BTreeMap<TargetId, EngineError>,
     ProposalsQuery { target, after }: &ProposalsQuery,
 ) -> ProposalsPage {
     let state = cycle.state();
@@ -84,7 +84,7 @@ fn build_page(
     let delay_by_rules = state.proposal_delays();
     // A proposal shows only the first of these reasons for its delay.
     let delay = |proposal: &Proposal| {
-        dropped_rollback(errors, proposal)
+        dropped_rollback(engine_errors, proposal)
             .or_else(|| delay_by_rules(proposal))
             .or_else(|| veto_delay(cycle, proposal))
             .or_else(|| other_agent_delay(state, proposal))

@@ -126,6 +126,8 @@ fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<CheckedReceipt, (&'s
     Ok(CheckedReceipt { receipt, counter_conflict: None })
 }
 
+/// Returns the label under which an agent's document that fails verification is counted in the metric of
+/// refused documents.
 pub(super) const fn rejection_label(error: &ReceiptError) -> &'static str {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(_)) => "unbound_key",
@@ -141,6 +143,8 @@ pub(super) const fn rejection_label(error: &ReceiptError) -> &'static str {
     }
 }
 
+/// Converts the error of an agent's document that fails verification. `target`, if known, is named in the
+/// error for an unbound key.
 pub(super) fn rejection_error(error: &ReceiptError, target: Option<&TargetId>) -> ApiError {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => {

@@ -52,6 +52,7 @@ struct RemovedTargetsQuery {
     after: Option<String>,
 }
 
+/// Serves one page of the entries (tombstones) that the genesis keeps for removed targets.
 async fn get_removed_targets(
     State(api): State<AgentApi>,
     query: Result<Query<RemovedTargetsQuery>, QueryRejection>,

@@ -149,49 +149,54 @@ async fn post_root(
 ) -> Result<Response, ApiError> {
     let Query(SubmitRootQuery { force }) = query?;
     let envelope = body?;
-    let current = Arc::clone(api.feed.borrow().newest_root());
-    if body_digest(&envelope) == Some(current.committee().root()) {
+    let current_root = Arc::clone(api.feed.borrow().newest_root());
+    if body_digest(&envelope) == Some(current_root.committee().root()) {
         // The root is already in force, so this is a repeated request.
-        let epoch = current.committee().epoch();
-        let digest = current.committee().root();
+        let epoch = current_root.committee().epoch();
+        let digest = current_root.committee().root();
         return Ok(
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
     }
     // A standby root is signed in advance and stored, and does not start an epoch now.
     if contains_standby_root(&envelope) {
-        return submit_standby_root(&api, &envelope, current.root().genesis).await;
+        return submit_standby_root(&api, &envelope, current_root.root().genesis).await;
     }
 
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
     let context = api.members.epoch_context(&in_force);
-    let next =
-        verify_next_root(&envelope, context, current.root().genesis, &operations, Some(clock::wall_clock()));
-    let next = next.map_err(|why| reject_root(&api, &why))?;
+    let next_root = verify_next_root(
+        &envelope,
+        context,
+        current_root.root().genesis,
+        &operations,
+        Some(clock::wall_clock()),
+    );
+    let next_root = next_root.map_err(|why| reject_root(&api, &why))?;
     if force != Some(true)
-        && let Some(rules) = next.root().rules.and_then(Rules::from_number)
+        && let Some(rules) = next_root.root().rules.and_then(Rules::from_number)
     {
         check_agents_support_rules(&api, &in_force.genesis, rules)?;
     }
 
-    let epoch = next.committee().epoch();
-    let digest = next.committee().root();
+    let epoch = next_root.committee().epoch();
+    let digest = next_root.committee().root();
     let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
     // A recovery root follows a lost quorum, so consensus cannot order it.
-    if next.root().recovery.is_some() {
+    if next_root.root().recovery.is_some() {
         api.closed
-            .end_with_recovery_root(&next, &api.members.committee)
+            .end_with_recovery_root(&next_root, &api.members.committee)
             .map_err(|why| reject_root(&api, &why))?;
         return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
-    let has_enough_signatures = check_root_may_be_ordered(&next, context).is_ok();
+    let has_enough_signatures = check_root_may_be_ordered(&next_root, context).is_ok();
     if !has_enough_signatures {
         // Add this replica's signature. The client takes the root from one replica to the next.
-        let envelope = Some(next.add_replica_signature(&api.members.key));
+        let envelope = Some(next_root.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }
-    queue_root(&api, &next, &envelope).await?;
+    queue_root(&api, &next_root, &envelope).await?;
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
 }
 
@@ -274,6 +279,7 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
         .into_response())
 }
 
+/// Counts a refused root, and returns its error: 403 if it fails verification, and otherwise 409.
 fn reject_root(api: &AgentApi, why: &RootRefusal) -> ApiError {
     api.refused.increment(SubmissionKind::Root, RejectionStage::Api, why.as_str());
     match why {

@@ -112,6 +112,7 @@ fn served_series(
     let attributes =
         attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
     let statistics = activity.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
+    // Without a learned export interval, use the time between the last two windows that had the series.
     let between_windows =
         activity.before.map(|before| activity.last.end_time(window).since(before.end_time(window)));
     let interval = catalog.export_interval(key).or(between_windows);

@@ -56,13 +56,13 @@ impl<K: Ord> Pace<K> {
     /// `burst`. An admitted request counts against the limit.
     fn admit(&self, sender: K, interval: Duration, burst: u32) -> bool {
         let now = Instant::now();
-        let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // This is a token bucket, stored as the time at which it is full again. Each request postpones that
         // time by `interval`. A full bucket needs no entry.
-        pace.retain(|_, refilled_at| *refilled_at > now);
-        let refilled_at = pace.entry(sender).or_insert(now);
-        let refill_time_if_empty = now + interval * burst;
-        let is_admitted = *refilled_at < refill_time_if_empty;
+        buckets.retain(|_, refilled_at| *refilled_at > now);
+        let refilled_at = buckets.entry(sender).or_insert(now);
+        let refilled_at_if_empty = now + interval * burst;
+        let is_admitted = *refilled_at < refilled_at_if_empty;
         if is_admitted {
             *refilled_at += interval;
         }
@@ -218,7 +218,7 @@ impl Submitter {
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
-        let refused = |reason, error| {
+        let count_refusal = |reason, error| {
             self.refused.increment(kind, RejectionStage::Api, reason);
             error
         };
@@ -227,7 +227,7 @@ impl Submitter {
         let class = if is_large { CommandClass::Ordinary } else { class };
         let encoded = command.encode();
         let command = quorate_consensus::Command::new(encoded.head, encoded.body)
-            .map_err(|error| refused("malformed", ApiError::TooLarge(error.to_string())))?;
+            .map_err(|error| count_refusal("malformed", ApiError::TooLarge(error.to_string())))?;
 
         let digest = command.digest();
         let has_reserved_slot = match self.waiting.reserve((kind, signer), target, digest) {
@@ -240,7 +240,7 @@ impl Submitter {
                     "this key already has the maximum of {count} documents waiting to be ordered by \
                          consensus; retry once some are committed"
                 );
-                return Err(refused("signer_full", ApiError::TooMany(why)));
+                return Err(count_refusal("signer_full", ApiError::TooMany(why)));
             }
         };
 
@@ -250,7 +250,7 @@ impl Submitter {
                 self.waiting.release(&digest);
             }
             return Err(match error {
-                TrySendError::Full(_) => refused("queue_full", ApiError::Busy),
+                TrySendError::Full(_) => count_refusal("queue_full", ApiError::Busy),
                 TrySendError::Closed(_) => ApiError::Stopping,
             });
         }
@@ -266,12 +266,12 @@ impl Submitter {
             answer
         });
         let Ok(task_result) = tokio::time::timeout(ANSWER_TIMEOUT, reply_task).await else {
-            return Err(refused("not_taken_in_time", ApiError::Busy));
+            return Err(count_refusal("not_taken_in_time", ApiError::Busy));
         };
         // The task is cancelled, or the reply channel closes unanswered, when the replica stops.
         let Ok(Ok(reply)) = task_result else { return Err(ApiError::Stopping) };
         // Consensus refuses a command if its own queue is full.
-        reply.map_err(|_| refused("pending_full", ApiError::Busy))
+        reply.map_err(|_| count_refusal("pending_full", ApiError::Busy))
     }
 }
 

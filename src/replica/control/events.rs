@@ -137,7 +137,7 @@ impl ReplicaEventEmitter {
         for change in changes {
             match change {
                 FoldChange::WindowClosed(closed) => self.emit_window_closed(closed),
-                FoldChange::Found { cycle, finding } => self.record_finding(*cycle, finding),
+                FoldChange::Found { cycle, finding } => self.emit_finding(*cycle, finding),
                 FoldChange::PlanLogged(plan) => self.emit_plan_logged(plan, since_close(plan.document().seq)),
                 FoldChange::ReceiptLogged { receipt, .. } => self.push(ReplicaEvent::ReceiptLogged {
                     replica: self.replica.clone(),
@@ -217,7 +217,7 @@ impl ReplicaEventEmitter {
         });
     }
 
-    fn record_finding(&mut self, cycle: CycleNumber, finding: &Finding) {
+    fn emit_finding(&mut self, cycle: CycleNumber, finding: &Finding) {
         self.push(ReplicaEvent::Found {
             replica: self.replica.clone(),
             cycle,
@@ -299,6 +299,7 @@ fn log_evidence_warning(evidence: &VerifiedEvidence) {
     );
 }
 
+/// Logs a change of a target. Only changes that may need an operator's attention are warnings.
 fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
     match fact {
         TargetUpdate::Observed(state) => {

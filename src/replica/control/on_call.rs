@@ -61,6 +61,8 @@ impl OnCallRecorder {
         let mut problems = self.problems.lock();
         let now = problems.now();
         for change in &folded.changes {
+            // A review decides which policies should page. After a window it may be delayed, while the
+            // replica catches up.
             let needs_review = problems.watch.record_change(change, now);
             if let FoldChange::WindowClosed(closed) = change {
                 problems.reviews.request_for_window(closed.window, &state.genesis().parameters, now.wall);

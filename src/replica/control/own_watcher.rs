@@ -89,10 +89,16 @@ impl WatcherFollower {
 
     /// Removes the replica's pages and warnings that a page of the watcher already covers, so that one cause
     /// pages once. The watcher is the process beside this replica that checks pipelines.
-    pub(super) fn join(&mut self, incidents: &mut Incidents, genesis: Option<&Genesis>, now: Moment) {
+    pub(super) fn remove_covered_incidents(
+        &mut self,
+        incidents: &mut Incidents,
+        genesis: Option<&Genesis>,
+        now: Moment,
+    ) {
         if !self.has_watcher() {
             return;
         }
+        // `joined` holds the time at which each incident was last covered.
         for incident in &incidents.open {
             if self.is_covered(&incident.key, genesis, now.wall) {
                 self.joined.insert(incident.key.clone(), now.elapsed);
@@ -101,10 +107,10 @@ impl WatcherFollower {
         // A page stays covered for a while longer, because the replica confirms a recovery later than the
         // watcher.
         self.joined.retain(|_, at| now.elapsed < at.plus(RECOVERY_TIME));
-        for joined in incidents.open.extract_if(.., |incident| self.joined.contains_key(&incident.key)) {
+        for covered in incidents.open.extract_if(.., |incident| self.joined.contains_key(&incident.key)) {
             // If the page was already sent, it ends as moved to another page, and not as resolved.
-            if joined.urgency == Urgency::Page {
-                incidents.endings.insert(joined.key, Ending::Moved);
+            if covered.urgency == Urgency::Page {
+                incidents.endings.insert(covered.key, Ending::Moved);
             }
         }
     }

@@ -160,7 +160,8 @@ impl ProblemState {
         self.entries.extend(entries.into_iter().take(capacity));
     }
 
-    /// Posts the entries of a block that people should see.
+    /// Posts a block's history entries to chat, if they are of a kind that people should see. Shadow plans
+    /// are posted only if the settings ask for them.
     pub(super) fn post_entries(&self, entries: &[HistoryEntry], genesis: &Genesis) {
         let is_wanted = |entry: &&HistoryEntry| {
             self.settings.webhook_shadow_plans || entry.kind != HistoryKind::ShadowPlan
@@ -230,7 +231,9 @@ fn load_paging_memory(file: &StateFile, data_dir: &Path, now: UnixMillis) -> Pag
     }
 }
 
-/// Groups the problems into incidents for the pager, without those that the watcher's pages cover.
+/// Groups the problems into incidents for the pager, without those that the pipeline watcher's pages cover.
+/// `watch` decides when this replica's problems page, and `follower` tracks the watcher's pages. Both are
+/// updated.
 fn assess(
     watch: &mut ProblemWatch,
     follower: &mut WatcherFollower,
@@ -241,7 +244,7 @@ fn assess(
 ) -> Assessment {
     watch.set_has_watcher(follower.has_watcher());
     let mut incidents = watch.incidents(problems, state, now);
-    follower.join(&mut incidents, state.map(ReplicatedState::genesis), now);
+    follower.remove_covered_incidents(&mut incidents, state.map(ReplicatedState::genesis), now);
     watch.set_joined_pages(follower.joined_keys());
     let Incidents { open: mut incidents, endings } = incidents;
     for incident in &mut incidents {

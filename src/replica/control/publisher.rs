@@ -46,6 +46,7 @@ impl StatePublisher {
         heard: AgentActivity,
     ) -> (Self, AgentApi, SubmissionReceiver) {
         let (operations, operations_receiver) = watch::channel(Arc::new(state.operator_state().clone()));
+        // `beliefs` are the targets' states as the replicas last agreed on them.
         let (beliefs, beliefs_receiver) = watch::channel(Arc::new(last_known_target_states(state)));
         let (in_force, in_force_receiver) = watch::channel(ActivePolicies::new(state.genesis()));
         let (requests, requests_receiver) = watch::channel(Arc::default());

@@ -54,6 +54,8 @@ pub(crate) struct ClusterProgress<'a> {
 }
 
 impl LocalDrill {
+    /// Starts tracking a drill that the log has just begun. The measurements from just before it are its
+    /// baseline.
     pub(crate) fn start(
         me: ReplicaIndex,
         record: DrillRecord,
@@ -176,11 +178,14 @@ impl LocalDrill {
 
 /// Wraps the ingest endpoint so that it returns 503 during a drill that simulates a relay outage. A relay
 /// keeps rejected requests and resends them later.
-pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Option<DrillFault>>) -> Router {
+pub(crate) fn reject_during_drill(
+    endpoint: Router,
+    injected_fault: watch::Receiver<Option<DrillFault>>,
+) -> Router {
     endpoint.route_layer(from_fn(move |request: Request, next: Next| {
-        let is_shut = matches!(*failure.borrow(), Some(DrillFault::StopRelay {}));
+        let simulates_relay_outage = matches!(*injected_fault.borrow(), Some(DrillFault::StopRelay {}));
         async move {
-            if !is_shut {
+            if !simulates_relay_outage {
                 return next.run(request).await;
             }
             let why =

@@ -27,7 +27,8 @@ pub(crate) fn is_journal_missing(journal: &Path) -> bool {
     }
 }
 
-/// Checks that the replica has not run in the newest epoch, whose journal is missing.
+/// Checks that the replica has not run in the newest epoch, whose journal is missing. If it has, a new
+/// journal would let it sign twice. Checks the local record of starts first, and then asks the peers.
 pub(crate) async fn check_first_start(
     config: &ReplicaConfig,
     member: &Membership,

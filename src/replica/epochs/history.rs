@@ -53,7 +53,8 @@ pub(crate) struct EnteredEpoch {
 }
 
 impl EpochHistory {
-    /// Reads the epoch history from a replica's data directory, starting at the first root.
+    /// Reads the epoch history from a replica's data directory. Starting at the first root, it verifies the
+    /// stored proof of each epoch's end, until it reaches an epoch without one.
     pub fn read(directory: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
         let mut epochs = Self { data_dir: directory.to_owned(), chain: EpochChain::new(first) };
         loop {
@@ -94,6 +95,7 @@ impl EpochHistory {
         progress: EpochProgress,
     ) -> Result<(), ReplicaError> {
         let path = self.epoch_end_path();
+        // Verify the proof on a copy, so that the chain advances only once the proof is on disk.
         let mut next = self.chain.clone();
         next.advance_epoch(ending, progress)
             .map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
@@ -325,7 +327,8 @@ fn random_salt() -> Result<Salt, ReplicaError> {
     Ok(Salt::new(bytes))
 }
 
-/// Enables the consensus features and formats that `rules` allow.
+/// Enables the consensus features and formats that `rules` allow. They depend on the rules, because every
+/// replica that runs those rules must support them.
 fn configure_for_rules(mut opened: OpenedConsensus, rules: Rules) -> OpenedConsensus {
     if rules.suspects_before_view_changes() {
         opened.enable_suspicions();

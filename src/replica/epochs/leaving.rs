@@ -69,15 +69,15 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let cluster = next.committee().cluster();
     let epoch = next.committee().epoch();
     let ended = epoch.previous().unwrap_or(Epoch::ZERO);
-    let mut started = JoinSet::new();
-    let mut awaited = BTreeSet::new();
+    let mut polls = JoinSet::new();
+    let mut unstarted = BTreeSet::new();
     for ((index, key), replica) in next.committee().iter().zip(&next.root().replicas) {
         let key = *key;
         let secret = secret.clone();
         let address = replica.address.clone().unwrap_or_default();
         let name = format!("{index} at {address}");
-        awaited.insert(name.clone());
-        started.spawn(async move {
+        unstarted.insert(name.clone());
+        polls.spawn(async move {
             // A member has started the next epoch once it serves the proof that the previous one has ended.
             while !matches!(
                 fetch_epoch_end_proof(cluster, ended, &secret, (key, &address)).await,
@@ -89,19 +89,19 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
         });
     }
 
-    let may_remain_unstarted = awaited.len() - epochs.chain.members_required_before_shutdown();
+    let may_remain_unstarted = unstarted.len() - epochs.chain.members_required_before_shutdown();
     let mut progress = tokio::time::interval(PROGRESS_LOG_INTERVAL);
-    while awaited.len() > may_remain_unstarted {
+    while unstarted.len() > may_remain_unstarted {
         tokio::select! {
-            Some(Ok(name)) = started.join_next() => {
-                awaited.remove(&name);
+            Some(Ok(name)) = polls.join_next() => {
+                unstarted.remove(&name);
             }
             _ = progress.tick() => tracing::info!(
                 target: LOG_TARGET,
                 "this replica has left the committee, and keeps serving the final certificate of epoch \
                      {ended} until {} more of these replicas have started epoch {epoch}: {}",
-                awaited.len() - may_remain_unstarted,
-                Vec::from_iter(awaited.iter().cloned()).join(", ")
+                unstarted.len() - may_remain_unstarted,
+                Vec::from_iter(unstarted.iter().cloned()).join(", ")
             ),
         }
     }

@@ -171,6 +171,7 @@ impl Membership {
         config: &ReplicaConfig,
         mut ended: Option<FinalState>,
     ) -> Result<EnteredEpoch, ReplicaError> {
+        // If the epoch that has just run ended normally, its final checkpoint is the proof. Store that first.
         if let Some(ending) =
             ended.as_ref().and_then(|state| EpochEndProof::from_checkpoint_record(&state.record))
         {
@@ -274,7 +275,7 @@ fn read_file_as_utf8(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
 }
 
 /// Returns the keys and addresses of the other replicas in a root file, or `None` if the root does not list
-/// this replica.
+/// this replica. The root is not verified, because it only shows where to ask for proofs, which are.
 fn read_peers_from_root(
     path: &PathBuf,
     me: &PublicKey,
@@ -284,10 +285,10 @@ fn read_peers_from_root(
         Envelope::from_json(&read_file_as_utf8(path)?).map_err(|error| refused(error.to_string()))?;
     let root: Root =
         from_strict_json(envelope.unverified_body()).map_err(|error| refused(error.to_string()))?;
-    let member = |replica: &RootReplica| {
+    let key_and_address = |replica: &RootReplica| {
         Some((PublicKey::from_bytes(replica.ed25519.as_bytes()).ok()?, replica.address.clone()?))
     };
-    let all: Vec<_> = root.replicas.iter().filter_map(member).collect();
+    let all: Vec<_> = root.replicas.iter().filter_map(key_and_address).collect();
     let others: Vec<_> = all.iter().filter(|(key, _)| key != me).cloned().collect();
     let lists_me = others.len() < all.len();
     Ok(lists_me.then_some(others))

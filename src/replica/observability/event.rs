@@ -217,6 +217,8 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
     details
 }
 
+/// Describes an alarm for operators: which document two replicas, or this replica at two times, derived
+/// differently.
 #[must_use]
 pub(crate) fn describe_alarm(alarm: &CycleAlarm) -> String {
     let name = |subject: &EndorsementSubject| match subject.kind {

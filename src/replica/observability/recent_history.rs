@@ -100,6 +100,8 @@ impl Contents {
             || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
         for change in changes {
             let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
+            // `self.changes` is keyed by the digest of the proposed policies, which each pending signature
+            // names.
             self.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
             if let Some(signature) = pending().find(|signature| signature.request == request.digest()) {
                 self.changes

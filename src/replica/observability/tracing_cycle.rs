@@ -70,6 +70,8 @@ impl CycleTimes {
 
     /// Starts tracking the stages of a closed window's cycle, and forgets the oldest cycle if there are too many.
     fn record_window_closed(&mut self, merged: &MergedWindow, now: UnixMillis) {
+        // A cycle's `observe` stage is normally emitted with its decision. The previous cycle may have had
+        // none.
         self.emit_undecided_observe_stage();
         let times = StageTimes {
             close: merged.window.end_time(self.window),
@@ -126,6 +128,7 @@ impl CycleTimes {
             .with_attribute("quorate.cycle", saturating_i64(decided.cycle.number()))
             .with_attribute("quorate.findings", saturating_i64(decided.findings.len() as u64))
             .with_attribute("quorate.plans", saturating_i64(decided.plans.len() as u64));
+        // `observe` was held back until now, so that the cycle's root span covers both stages.
         let stages = times.observe.take().into_iter().chain([stage]).collect();
         self.tracer.record_under_root(self.cluster, decided.cycle, stages);
     }

@@ -62,9 +62,10 @@ pub(crate) async fn serve(
     mut epoch_api: watch::Receiver<Option<KeyedApi>>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let binding = |keyed: &Option<KeyedApi>| keyed.as_ref().map(|api| (api.addresses.clone(), api.cluster));
+    let addresses_and_cluster =
+        |keyed: &Option<KeyedApi>| keyed.as_ref().map(|api| (api.addresses.clone(), api.cluster));
     loop {
-        let current = binding(&epoch_api.borrow());
+        let current = addresses_and_cluster(&epoch_api.borrow());
         let current_api = epoch_api.clone();
         let (close, closing) = watch::channel(false);
         // Without an address in the root there is nothing to serve, and only the wait below runs.
@@ -82,7 +83,7 @@ pub(crate) async fn serve(
             let has_moved = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => false,
-                moved = epoch_api.wait_for(|keyed| binding(keyed) != current) => moved.is_ok(),
+                moved = epoch_api.wait_for(|keyed| addresses_and_cluster(keyed) != current) => moved.is_ok(),
             };
             close.send_replace(true);
             has_moved
@@ -134,7 +135,8 @@ fn listen_addresses(published: &str) -> Vec<SocketAddr> {
     hosts.into_iter().map(|ip| SocketAddr::new(ip, port.parse().unwrap_or_default())).collect()
 }
 
-/// Returns the role of a key in the committed state.
+/// Returns the role of a key in the committed state. An unknown key is denied as `NotYetKnown` while this
+/// replica is behind, because a block that it lacks may add the key.
 fn look_up(
     api: &AgentApi,
     status: &watch::Receiver<StatusSnapshot>,

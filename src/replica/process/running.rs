@@ -100,6 +100,8 @@ pub(crate) struct CrossEpochState {
 }
 
 impl CrossEpochState {
+    /// Creates the state that outlives epochs: restores what was saved in the data directory, and starts the
+    /// monitor and the pager.
     pub(crate) fn new(
         config: &ReplicaConfig,
         mut on_call: OnCallSettings,
@@ -255,6 +257,8 @@ impl ReplicaTasks {
         cross_epoch.status.send_replace(initial_status(config, member));
 
         let (stop, stopping) = watch::channel(false);
+        // The store reads the journal through a weak sender, so that it does not keep the consensus task
+        // running.
         let journal = requests.downgrade();
         let store_inputs = StoreTaskInputs {
             journal,
@@ -265,6 +269,7 @@ impl ReplicaTasks {
         let (store, store_task) =
             start_store(database, &cycle_config, recovered.height(), store_inputs).unzip();
 
+        // Restore the control cycle, and connect the API to the state that it publishes.
         let me = cycle_config.me;
         let cycle = restore_cycle(cycle_config, &recovered)?;
         let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
@@ -300,6 +305,7 @@ impl ReplicaTasks {
         );
         let recovery_alarm = Arc::clone(&outside.recovery_alarm);
 
+        // Build this epoch's routes. They are served only at the end, once the control task runs.
         let keyed = KeyedApi::new(config, member, &agent_api, cross_epoch.status.subscribe());
         let owner = agent_api.members.operators.owner_of(me).unwrap_or_default().to_owned();
         let mut router = epoch_routes(agent_api, &cross_epoch.metrics, sources)
@@ -456,6 +462,7 @@ async fn join_once<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
     }
 }
 
+/// Starts the TLS connections to the other replicas of the member's committee.
 fn start_links(
     config: &ReplicaConfig,
     member: &Membership,
@@ -473,7 +480,8 @@ fn start_links(
     })
 }
 
-/// Starts the monitor. Returns its handle, the ingest endpoint and the endpoint's response counters.
+/// Starts the monitor. Returns its handle, the ingest endpoint and the endpoint's response counters. With a
+/// `log`, the monitor can replay the requests from before a restart.
 pub(crate) fn start_monitor(
     genesis: &Genesis,
     lineage: SharedLineageState,
@@ -571,7 +579,8 @@ async fn load_served_documents(writer: &mut StoreWriter, roots: &Roots) -> Resto
 }
 
 /// Connects to the replica's database, if it has one. If the database is reachable, also loads the documents
-/// served before the restart.
+/// served before the restart into `recovered`. `signed` is the newest slot in which the journal shows a
+/// signature. Fails if the database has a later one, because the journal is then an old copy.
 async fn connect_database(
     config: &ReplicaConfig,
     cycle: &CycleConfig,

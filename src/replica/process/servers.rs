@@ -35,7 +35,8 @@ pub(crate) struct HttpServers {
 }
 
 impl HttpServers {
-    /// Starts listening, unless an earlier epoch has done so.
+    /// Starts both servers, unless an earlier epoch has done so: the one at the configured `http` address,
+    /// and the one for clients that authenticate with a key.
     pub(crate) async fn listen(
         &mut self,
         config: &ReplicaConfig,

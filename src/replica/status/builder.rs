@@ -527,8 +527,8 @@ fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String
             Some((NotReadyReason::StoreFailing, format!("{}: {failure}; {behind}", problem.as_str())))
         }
         StoreState::Absent | StoreState::Connecting | StoreState::Storing => {
-            let is_far = store.holds_plans || store.lag_heights > STORE_LAG_HEIGHTS;
-            is_far.then_some((NotReadyReason::StoreBehind, behind))
+            let is_far_behind = store.holds_plans || store.lag_heights > STORE_LAG_HEIGHTS;
+            is_far_behind.then_some((NotReadyReason::StoreBehind, behind))
         }
     }
 }

@@ -77,6 +77,8 @@ struct TargetPageQuery {
     names: Option<String>,
 }
 
+/// Serves one page of the targets' rows in the status. `names`, if given, is a comma-separated list of the
+/// targets to include.
 async fn serve_target_page(
     State(status): State<watch::Receiver<StatusSnapshot>>,
     query: Result<Query<TargetPageQuery>, QueryRejection>,

@@ -32,13 +32,13 @@ pub(crate) struct ExternalState {
 
 impl ExternalState {
     pub(crate) fn new(
-        edges: impl Iterator<Item = SharedCircuitBreaker>,
+        dependencies: impl Iterator<Item = SharedCircuitBreaker>,
         api: &AgentApi,
         listener: &ApiListener,
         root: &VerifiedRoot,
     ) -> Self {
         Self {
-            dependencies: edges.collect(),
+            dependencies: dependencies.collect(),
             agents: api.heard.clone(),
             listener: listener.metrics(),
             root_expires_at: root.root().not_after,

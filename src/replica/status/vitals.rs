@@ -113,6 +113,7 @@ fn clock_offset_micros(links: &LinksStatus) -> Option<i64> {
     // The median includes this replica's own clock, which is not ahead of itself.
     clocks_ahead_ms.push(0);
     let median_ahead_ms = crate::status::trend::median(clocks_ahead_ms.into_iter())?;
+    // The median is measured against this clock, so this clock's offset has the opposite sign.
     Some(median_ahead_ms.saturating_mul(-MICROS_PER_MILLI))
 }
 
@@ -126,6 +127,7 @@ fn warning_for_trend(
     tolerance: Millis,
     now: UnixMillis,
 ) -> Option<String> {
+    // A limit is reported only if it is near. One that is already overdue is dated today.
     let day_if_soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
     let slower = |what: String| {
         let current = trend.recent_median()?;

@@ -123,6 +123,7 @@ impl JournalReplayer {
         }
 
         let read = journal.read_blocks_above(height).await?;
+        // Only blocks above both the checkpoint and the stored height will be stored.
         let folded = BlockSequence::with_base_height(height.max(stored));
         Ok((
             Self { recorder: new_recorder(&cycle), cycle, journal: journal.clone(), read, height, folded },

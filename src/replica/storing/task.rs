@@ -176,11 +176,14 @@ impl StoreTask {
         (task, StoreChannels { queue, heads: head_sender, progress: progress_receiver, breaker })
     }
 
-    /// Stores committed blocks until the replica stops, and reconnects after each failure. `first` is a
-    /// connection that startup has opened and checked against the journal, if any.
-    pub(crate) async fn run(mut self, mut first: Option<StoreWriter>) -> Result<(), StoreStartError> {
+    /// Stores committed blocks until the replica stops, and reconnects after each failure. The caller has
+    /// already checked `startup_connection`, if any, against the journal.
+    pub(crate) async fn run(
+        mut self,
+        mut startup_connection: Option<StoreWriter>,
+    ) -> Result<(), StoreStartError> {
         let mut stop = self.stop.clone();
-        self.is_journal_checked = first.is_some();
+        self.is_journal_checked = startup_connection.is_some();
         // Prevent journal pruning until the database has reported its height.
         self.source.retain_blocks_above(Height::ZERO).await;
         loop {
@@ -188,7 +191,7 @@ impl StoreTask {
                 attempt = self.breaker.wait_and_start() => Some(attempt),
                 () = wait_for_stop(&mut stop) => return Ok(()),
             };
-            let failure = match self.open_connection(first.take(), &mut stop).await {
+            let failure = match self.open_connection(startup_connection.take(), &mut stop).await {
                 ConnectOutcome::Connected(mut writer) => {
                     self.check_journal_once(&writer)?;
                     match self.run_write_loop(&mut writer, &mut attempt).await {
@@ -403,6 +406,8 @@ impl StoreTask {
         writer: &mut StoreWriter,
         blocks: &[Arc<PendingBlock>],
     ) -> Result<(), ConnectionFailure> {
+        // The database also stores how far this replica has signed, so that it can expose a lost journal
+        // later.
         let signed = self.record_signed_position(writer);
         let (blocks, records): (Vec<_>, Vec<_>) =
             blocks.iter().map(|pending| (&pending.block, &pending.record)).unzip();

@@ -173,14 +173,14 @@ impl OperationBuilder<'_> {
     }
 
     /// Adds a response with the given content, or without a body if `content` is empty.
-    pub(crate) fn add_response(self, status: u16, what: &str, content: Value) -> Self {
+    pub(crate) fn add_response(self, status: u16, description: &str, content: Value) -> Self {
         let response = &mut self.value["responses"][status.to_string()];
         // If authentication already uses this status, append the route's reason to the existing description.
-        let what = match response["description"].as_str() {
-            Some(other) if other != what => format!("{other}, or {what}"),
-            Some(_) | None => what.to_owned(),
+        let description = match response["description"].as_str() {
+            Some(other) if other != description => format!("{other}, or {description}"),
+            Some(_) | None => description.to_owned(),
         };
-        *response = json!({"description": what});
+        *response = json!({"description": description});
         if content != json!({}) {
             response["content"] = content;
         }

@@ -110,6 +110,7 @@ fn describe_otlp(operation: OperationBuilder<'_>, success_description: &str, err
     add_error_responses(operation, errors, in_both_encodings(status));
 }
 
+/// Describes the endpoint that accepts metric samples as plain JSON.
 fn describe_samples(mut operation: OperationBuilder<'_>) {
     let timestamp = json!({"type": ["integer", "string"], "description": "Milliseconds since 1970"});
     let sample = json!({
@@ -144,6 +145,7 @@ fn describe_samples(mut operation: OperationBuilder<'_>) {
     add_error_responses(operation, &metrics_errors(503), error);
 }
 
+/// Returns the description of the JSON response that counts accepted and rejected points.
 fn ingest_counts_content() -> Value {
     json!({"application/json": {"schema": {
         "type": "object",
@@ -167,7 +169,8 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
     // The first three errors are those of the metrics endpoints. The other two have their own text here.
     let [malformed, slow, large, ..] = metrics_errors(429);
-    let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
+    let unauthorized =
+        (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
     let full = (
         429,
         "The ingest queue is full. No `Retry-After` is sent, because an OpenLineage client would wait \
@@ -185,7 +188,7 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
     }});
     add_error_responses(
         operation.request_body(&body).add_response(200, "Accepted", accepted),
-        &[malformed, slow, large, foreign, full],
+        &[malformed, slow, large, unauthorized, full],
         error,
     );
 }

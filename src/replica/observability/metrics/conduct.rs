@@ -15,14 +15,15 @@ use quorate_knowledge::conduct::{ConductOverview, ConductResponse};
 
 type GaugeSample = (Vec<(&'static str, String)>, i64);
 
+/// Encodes one gauge with a series for each of `samples`, which are pairs of labels and a value.
 fn encode_gauge_family(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    lines: impl IntoIterator<Item = GaugeSample>,
+    samples: impl IntoIterator<Item = GaugeSample>,
 ) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    lines
+    samples
         .into_iter()
         .try_for_each(|(labels, value)| ConstGauge::new(value).encode(family.encode_family(&labels)?))
 }

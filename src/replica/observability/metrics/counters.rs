@@ -138,6 +138,7 @@ impl Metrics {
         let found: BTreeSet<&str> = found.collect();
         let mut counts = BTreeMap::<&str, i64>::new();
         for Policy { name, .. } in policies {
+            // An instance is named `TEMPLATE@TARGET`. Any other policy is counted under its own name.
             let template = name.split_once('@').map_or(name.as_str(), |(template, _)| template);
             *counts.entry(template).or_default() += i64::from(found.contains(name.as_str()));
         }
@@ -272,6 +273,7 @@ impl Metrics {
         ]
     }
 
+    /// Adds all of these metrics to `registry`, which shares their values instead of copying them.
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "findings_without_action",

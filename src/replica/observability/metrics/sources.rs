@@ -48,6 +48,8 @@ impl Collector for MetricSources {
 }
 
 impl MetricSources {
+    /// Encodes the counters of the journal, the peer links, the monitor, the database and the ingest endpoint
+    /// (`door`), and then those of rejections.
     fn encode_counters(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let consensus = self.consensus.borrow().clone();
         let mut counter = |name: &str, help: &str, value: u64| {
@@ -56,7 +58,8 @@ impl MetricSources {
         };
         counter("journal_syncs", "Syncs of the journal", consensus.syncs)?;
 
-        // This counter is a float and the next has labels, so `counter` cannot encode them.
+        // This counter is a float and the next has labels, so `counter` cannot encode them. They need the
+        // encoder that it borrows, so it is defined again afterwards.
         let sync_seconds = ConstCounter::new(consensus.sync_time.as_secs_f64());
         let help = "Total seconds spent syncing the journal";
         sync_seconds.encode(encoder.encode_descriptor(
@@ -208,6 +211,8 @@ impl MetricSources {
         Ok(())
     }
 
+    /// Encodes the gauges of the replica's progress and of its database, and then the labelled ones for its
+    /// health, targets, peers and policies.
     fn encode_gauges(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let status = self.status.borrow().clone();
         let pending = self.consensus.borrow().pending;

@@ -11,6 +11,7 @@ use quorate_api::status::{
 use quorate_documents::head::Mode;
 use quorate_runtime::dependencies::encode_dependency_metrics;
 
+/// Encodes the database writer's state as one series for each possible state, of which the current one is 1.
 pub(super) fn encode_store_state(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,

@@ -129,19 +129,19 @@ impl TargetRowTracker {
         let start = self.next_row_to_check;
         let end = self.target_indexes.len().min(start + ROWS_PER_POLL);
         for (row_index, row) in (start..).zip(&mut rows[start..end]) {
-            let index = self.target_indexes[row_index];
+            let target_index = self.target_indexes[row_index];
             let last_request = external.agents.last_request_time(&row.target);
             // An agent that was never seen counts as silent from this time. It is `None` if none is expected.
             let expected_since = if state.genesis().rules.observes_targets() {
-                let lacks_agent = last_request.is_none() && health::needs_agent(state, index);
+                let lacks_agent = last_request.is_none() && health::needs_agent(state, target_index);
                 // A new target's agent needs time to start, so count from when it was first missed.
                 lacks_agent.then(|| *self.first_missed.entry(row.target.clone()).or_insert(now))
             } else {
-                receipts_imply_agent(row, index, state).then_some(external.started_at)
+                receipts_imply_agent(row, target_index, state).then_some(external.started_at)
             };
-            let silent = external.agents.silent_since(&row.target, expected_since, now);
-            if row.agent_silent_since_ms != silent || row.agent_asked_ms != last_request {
-                row.agent_silent_since_ms = silent;
+            let silent_since = external.agents.silent_since(&row.target, expected_since, now);
+            if row.agent_silent_since_ms != silent_since || row.agent_asked_ms != last_request {
+                row.agent_silent_since_ms = silent_since;
                 row.agent_asked_ms = last_request;
                 self.dirty_rows.push(row_index);
             }
@@ -167,6 +167,7 @@ impl TargetRowTracker {
         self.target_indexes.binary_search(&state.genesis().target_index(target)?).ok()
     }
 
+    /// Copies the current state of their targets into these rows, and marks them for the next publication.
     fn refresh_rows(
         &mut self,
         row_indexes: impl IntoIterator<Item = usize>,
@@ -186,7 +187,7 @@ fn fill_row(row: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     row.mode = controls.mode();
     let describe = |(key, stop)| StopStatus::new(key, stop, controls.stop_details(key), state.operators());
     row.stopped_by = controls.stops().map(describe).collect();
-    row.awaits = controls.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
+    row.awaits = controls.plan_approvals().and_then(|approvals| awaited_approvals(approvals, state));
     row.agents = controls.bound_agent_keys().map(PublicKey::id).collect();
 
     let now = state.now().unwrap_or_default();
@@ -227,10 +228,10 @@ fn overdue_plan_issued_at(index: usize, state: &ReplicatedState, now: UnixMillis
 }
 
 /// Returns the approvals that a plan still needs, or `None` if it is no longer awaiting any.
-fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
-    let until = consent.pending_deadline(state.now()?)?;
-    let Approvals { needed, of_owner, within: _ } = consent.required_approvals();
-    let approved = consent.approver_keys().filter_map(|key| state.operators().find_by_key(key));
+fn awaited_approvals(approvals: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
+    let until = approvals.pending_deadline(state.now()?)?;
+    let Approvals { needed, of_owner, within: _ } = approvals.required_approvals();
+    let approved = approvals.approver_keys().filter_map(|key| state.operators().find_by_key(key));
     Some(AwaitedApprovals {
         needed,
         of_owner: of_owner == OwnersApproval::Required,
