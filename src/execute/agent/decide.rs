@@ -406,7 +406,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
     if state.equivocation().is_some() {
         return AgentStep::Wait(IdleReason::Stopped);
     }
-    let progress = state.plan().map(|mark| &mark.progress);
+    let progress = state.plan().map(|accepted| &accepted.progress);
     // The outcome of the last change must be known before another one starts.
     if let Some(PlanProgress::Applying { .. }) = progress {
         return AgentStep::Wait(IdleReason::Unsettled);
@@ -427,7 +427,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         {
             AgentStep::Wait(idle)
         }
-        (Some(fault), _) => AgentStep::Wait(fault),
+        (Some(problem), _) => AgentStep::Wait(problem),
         (None, Ok(entry)) => decide_step_for_plan(trust, state, now, head, entry),
         (None, Err(step)) => step,
     }
@@ -457,6 +457,7 @@ fn check_clock_and_root_expiry(
             IdleReason::HeadOld { age: head_age }
         });
     }
+    // Use the later of the two clocks, so that a slow local clock cannot extend the root's validity.
     let has_root_expired = wall.max(head.time) > trust.roots.newest_root().root().not_after;
     has_root_expired.then_some(IdleReason::RootExpired)
 }
@@ -558,6 +559,8 @@ fn decide_step_for_plan(
     if head.document().time < document.not_before {
         return AgentStep::Wait(IdleReason::TooEarly);
     }
+    // Only the quorum's time can start a plan, but either clock can end it, so a wrong local clock never
+    // extends it.
     if now.wall.max(head.document().time) > document.expires_at {
         // A plan that was applied and then rolled back already has a receipt.
         return if was_rolled_back {

@@ -19,7 +19,8 @@ pub enum EntitlementError {
 }
 
 /// Checks that the agent may change a target, using the owner and agent keys that the cluster has published
-/// for that target (AGENT-11). `key` is `None` for an agent that was given the target by name.
+/// for that target (AGENT-11). `owners` are those whose targets the agent may change. `key` is `None` for an
+/// agent that was given the target by name.
 ///
 /// # Errors
 /// Returns [`EntitlementError`] if the agent must not change the target.

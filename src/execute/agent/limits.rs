@@ -39,12 +39,15 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
                 && let DesiredState::Retried { after, until } = to
             {
                 // The period must not overlap the previous retry, so that no failure is retried twice.
-                previous_until <= after && after < until && until.since(after) <= *within && rollback == from
+                let follows_previous_retry = previous_until <= after;
+                let is_valid_period = after < until && until.since(after) <= *within;
+                follows_previous_retry && is_valid_period && rollback == from
             } else {
                 false
             }
         }
         Limits::Choice { values } => {
+            // The current choice may be one that the target no longer declares.
             let declared =
                 |state| matches!(state, DesiredState::Chosen { choice } if values.contains(&choice));
             matches!(from, DesiredState::Chosen { .. })

@@ -341,16 +341,17 @@ impl AgentState {
         self.encode(None)
     }
 
+    /// Serializes the state as JSON, with `head` in place of its own newest head.
     fn encode(&self, head: Option<HeadHighWaterMark>) -> Vec<u8> {
         let record = StateRecord {
             v: 1,
             cluster: self.cluster,
             target: self.target.clone(),
             head,
-            plan: self.plan.as_ref().map(|mark| PlanRecord {
-                envelope: mark.plan.envelope().clone(),
-                progress: mark.progress.clone(),
-                attempt: mark.attempt,
+            plan: self.plan.as_ref().map(|accepted| PlanRecord {
+                envelope: accepted.plan.envelope().clone(),
+                progress: accepted.progress.clone(),
+                attempt: accepted.attempt,
             }),
             receipts: self.receipts,
             lost_receipts: self.lost_receipts,
@@ -451,10 +452,10 @@ impl AgentState {
     /// Records that an attempt to change the target had no effect. After a failed attempt to apply a plan,
     /// the agent evaluates the plan again. After a failed rollback, the plan still counts as applied.
     pub fn record_target_unchanged(&mut self) {
-        if let Some(mark) = &mut self.plan
-            && let PlanProgress::Applying { aim, .. } = mark.progress
+        if let Some(accepted) = &mut self.plan
+            && let PlanProgress::Applying { aim, .. } = accepted.progress
         {
-            mark.progress = match aim {
+            accepted.progress = match aim {
                 ApplyGoal::Desired => PlanProgress::Interrupted {},
                 ApplyGoal::Rollback | ApplyGoal::Revert => {
                     PlanProgress::Done { outcome: ReceiptOutcome::Applied {} }

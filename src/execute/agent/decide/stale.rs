@@ -62,13 +62,16 @@ fn was_stale_at_startup(trust: &TrustConfig, stored: &Head, now: &DecisionInputs
     now.wall.since(stored.time) > uptime.plus(trust.stale_after).plus(trust.clock_tolerance)
 }
 
-/// Returns the next step of rolling back an applied plan. `observed` is the target's state, once it has been read.
+/// Returns the next step of rolling back an applied plan. `observed` is the target's state, once it has been
+/// read. With `respects_manual_changes`, the agent neither undoes nor claims a change that a person may have
+/// made.
 fn rollback_step(
     accepted: &AcceptedPlan,
     observed: Option<DesiredState>,
     respects_manual_changes: bool,
 ) -> AgentStep {
     let document = accepted.plan.document();
+    // The outcome `Noop` means that the target was already in the plan's state.
     let was_found_paused = accepted.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
     if respects_manual_changes && was_found_paused {
