@@ -192,6 +192,8 @@ fn is_directory(path: &Path) -> bool {
     path.as_os_str().is_empty() || path.is_dir()
 }
 
+/// Returns a function that converts an I/O error on the file `name`. A full disk or quota gets its own
+/// variant.
 fn to_disk_error(name: &str) -> impl Fn(io::Error) -> DiskError + '_ {
     move |error| {
         let name = name.to_owned();

@@ -82,6 +82,7 @@ impl ConfigText<'_> {
         })
     }
 
+    /// Returns the line and column of a byte offset in the text. Both start at 1.
     fn position_of(&self, byte: usize) -> FilePosition {
         // A span may start at the end of the text. An offset inside a character would be a parser bug, but
         // must not cause a panic.

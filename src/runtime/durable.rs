@@ -60,6 +60,7 @@ fn write_temporary_file(path: &Path, bytes: &[u8], readers: ReadPermission) -> i
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
+    // The process's umask restricts these modes further.
     let mode = match readers {
         ReadPermission::All => 0o666,
         ReadPermission::Owner => 0o600,

@@ -153,7 +153,7 @@ pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
     static PARENT_EXIT_RECEIVER: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
     let watched = PARENT_EXIT_RECEIVER.get_or_init(|| {
         std::env::var_os(EXIT_WITH_PARENT_ENV)?;
-        let (ended, parent) = watch::channel(false);
+        let (exit_sender, exit_receiver) = watch::channel(false);
         std::thread::spawn(move || {
             // The parent holds the other end of standard input, so the input ends when the parent exits.
             let mut bytes = [0; 64];
@@ -165,12 +165,12 @@ pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
                     Err(_) => break,
                 }
             }
-            ended.send_replace(true);
+            exit_sender.send_replace(true);
             // Force the exit if the graceful shutdown hangs.
             std::thread::sleep(ORPHAN_TIMEOUT);
             exit(FORCED_EXIT_CODE);
         });
-        Some(parent)
+        Some(exit_receiver)
     });
     watched.clone()
 }

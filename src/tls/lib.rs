@@ -47,6 +47,8 @@ pub fn build_acceptor_for_any_key(secret: &SecretKey) -> Result<TlsAcceptor, rus
     acceptor(secret, PinnedKeys(None))
 }
 
+/// Builds the server side of a connection, which presents the key of `secret` and admits only clients with a
+/// key that `peers` accepts.
 fn acceptor(secret: &SecretKey, peers: PinnedKeys) -> Result<TlsAcceptor, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
@@ -157,6 +159,7 @@ impl Signer for TlsSigningKey {
 struct PinnedKeys(Option<Vec<PublicKey>>);
 
 impl PinnedKeys {
+    /// Checks that the presented raw public key is one of the pinned keys. rustls passes it as a certificate.
     fn check_key(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let key = parse_public_key(certificate)?;
         let Self(Some(pinned)) = self else { return Ok(()) }; // Without a list, any key is accepted.
@@ -170,6 +173,7 @@ impl PinnedKeys {
         }
     }
 
+    /// Verifies the handshake signature, which proves that the remote side holds the key that it presented.
     fn check_signature(
         message: &[u8],
         certificate: &CertificateDer<'_>,

@@ -321,6 +321,7 @@ fn client_key(transport: &Transport) -> Option<ClientKey> {
     }
 }
 
+/// Returns the HTTP/1 settings, which limit the number and size of a request's headers.
 fn http1_connection_builder() -> Builder {
     let mut builder = Builder::new();
     builder

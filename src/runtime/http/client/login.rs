@@ -115,7 +115,8 @@ fn ends_url(letter: char) -> bool {
     letter.is_whitespace() || "\"\\".contains(letter)
 }
 
-/// Returns an equivalent URL, whose whole login [`without_logins`] finds in a text. Use it to store a URL that is printed later.
+/// Percent-encodes the characters in a URL's login that would end a URL in running text, such as spaces.
+/// [`without_logins`] can then find and remove the whole login. Use it to store a URL that is printed later.
 #[doc(hidden)]
 #[must_use]
 pub fn with_encoded_login(url: &str) -> String {

@@ -102,7 +102,8 @@ impl TrustStore {
     }
 }
 
-/// Builds a client configuration for TLS 1.3 or 1.2.
+/// Builds a client configuration for TLS 1.3 or 1.2. `verifier` decides which servers to trust, and
+/// `identity` is the client certificate, if any.
 pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<Arc<CertifiedKey>>,
@@ -203,6 +204,7 @@ pub fn explain(error: &Error) -> String {
         Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
             "use a name from the certificate's subjectAltName in the URL, or add this name there"
         }
+        // A server key that differs from the pinned one is reported as a general error.
         Error::General(_) => "check the address; for a replica, also check that the root is current",
         Error::InvalidCertificate(_) => "issue an X.509 version 3 server certificate with a subjectAltName",
         Error::InvalidMessage(_) => "the server does not seem to speak TLS; check the scheme and the port",

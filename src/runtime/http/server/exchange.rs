@@ -42,8 +42,8 @@ pub(super) struct RequestService {
 }
 
 impl RequestService {
-    /// Routes a request, subject to the size limits and timeouts. Returns the response, and whether it was
-    /// ready before the end of the request.
+    /// Routes a request, subject to the size limits and timeouts. Returns the response, and whether part of
+    /// the request's body is still unread, in which case an HTTP/1 connection cannot be reused.
     pub(super) async fn respond_within_limits(mut self, mut request: Request<Body>) -> (Response, bool) {
         request.extensions_mut().insert(self.client.clone());
         if let Some(key) = self.key {
@@ -79,10 +79,11 @@ impl RequestService {
             *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             response.headers_mut().remove(header::RETRY_AFTER);
         }
-        let is_before_end_of_request = !progress.lock_state().ended;
-        (response, is_before_end_of_request)
+        let has_unread_body = !progress.lock_state().ended;
+        (response, has_unread_body)
     }
 
+    /// Returns the limit that the request's URL or its declared body length exceeds, if any.
     fn exceeded_size_limit(&self, request: &Request<Body>) -> Option<TerminationReason> {
         let target = request.uri();
         let length = target.path().len() + target.query().map_or(0, str::len);

@@ -142,7 +142,7 @@ pub(super) async fn respond(service: RequestService, request: Request<Incoming>)
         head.headers.insert(header::CONTENT_ENCODING, encoding);
     }
     let request = Request::from_parts(head, Body::new(body));
-    let (response, _is_early) = service.respond_within_limits(request).await;
+    let (response, _has_unread_body) = service.respond_within_limits(request).await;
     translate(response).await
 }
 
