@@ -29,7 +29,7 @@ pub(crate) struct ReportCapacity {
 
 struct CandidateSeries {
     /// Whether the series belongs to a source that no policy names.
-    is_other: bool,
+    is_unnamed: bool,
     /// The sort key that decides which series fit into a report: the share of the report that this series and
     /// the earlier series of its source need together.
     rank: u128,
@@ -61,7 +61,8 @@ impl ReportCapacity {
         }
     }
 
-    /// Returns the series that fit and the number of omitted series per source. `priority_sources` go first.
+    /// Returns the series that fit and the number of omitted series per source. `priority_sources`, which are
+    /// those that a policy names, go first.
     /// If a series key occurs with two metric kinds, only the kind that sorts first is included.
     pub(crate) fn allocate(
         self,
@@ -78,6 +79,7 @@ impl ReportCapacity {
             }
             is_second_kind
         });
+        // A series whose size cannot be computed counts as large as the whole report.
         let sizes: Vec<usize> = summaries
             .iter()
             .map(|((key, _), summary)| borsh::object_length(&(key, summary)).unwrap_or(self.bytes))
@@ -100,7 +102,7 @@ impl ReportCapacity {
         candidates: Vec<CandidateSeries>,
         left_out: &mut BTreeMap<SourceId, usize>,
     ) -> WindowSummary {
-        let named_count = candidates.partition_point(|candidate| !candidate.is_other);
+        let named_count = candidates.partition_point(|candidate| !candidate.is_unnamed);
         // Reserve capacity for the sources that no policy names, but no more than they need.
         let others = &candidates[named_count..];
         let others_bytes: usize = others.iter().map(|candidate| candidate.bytes).sum();
@@ -116,12 +118,12 @@ impl ReportCapacity {
         let mut candidates = candidates.into_iter();
         // The named sources go first and must leave the reserve free. The others may then fill the report.
         for (group_size, limit) in [(named_count, named_limit), (other_count, self)] {
-            let mut needed = taken.bytes;
+            let mut bytes_needed = taken.bytes;
             for CandidateSeries { bytes, key, summary, .. } in candidates.by_ref().take(group_size) {
                 // Omitted series count too, so that no smaller series of a later rank takes their place.
-                needed += bytes;
-                if taken.series < limit.series && needed <= limit.bytes {
-                    taken = Self { series: taken.series + 1, bytes: needed };
+                bytes_needed += bytes;
+                if taken.series < limit.series && bytes_needed <= limit.bytes {
+                    taken = Self { series: taken.series + 1, bytes: bytes_needed };
                     series.push((key, summary));
                 } else {
                     *left_out.entry(key.source).or_default() += 1;
@@ -141,20 +143,20 @@ impl ReportCapacity {
     ) -> Vec<CandidateSeries> {
         let mut candidates: Vec<CandidateSeries> = Vec::with_capacity(series.len());
         let mut needed_by_source = Self::default();
-        let mut is_other = false;
+        let mut is_unnamed = false;
         for ((key, summary), bytes) in series {
             // A series ranks by what its source needs up to it, so small sources fit completely.
             let starts_source = candidates.last().is_none_or(|previous| previous.key.source != key.source);
             if starts_source {
                 needed_by_source = Self::default();
-                is_other = !priority_sources.contains(&key.source);
+                is_unnamed = !priority_sources.contains(&key.source);
             }
             needed_by_source.series += 1;
             needed_by_source.bytes += bytes;
             let rank = self.allocation_sort_key(needed_by_source, rules);
-            candidates.push(CandidateSeries { is_other, rank, bytes, key, summary });
+            candidates.push(CandidateSeries { is_unnamed, rank, bytes, key, summary });
         }
-        candidates.sort_by_key(|candidate| (candidate.is_other, candidate.rank));
+        candidates.sort_by_key(|candidate| (candidate.is_unnamed, candidate.rank));
         candidates
     }
 }

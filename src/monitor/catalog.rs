@@ -97,7 +97,7 @@ impl Catalog {
     }
 
     /// Updates a metric's entry, creating it if there is capacity. `is_read` is true if a policy names the
-    /// metric and its source.
+    /// metric and its source. A new kind or refusal raises `version`, so that the status copies the catalog.
     fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut CatalogMetric)) {
         // Clients can make up source names, so only a source that a policy reads is exempt from the limit.
         if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
@@ -148,6 +148,7 @@ impl Catalog {
             let SeriesSummary::Combined(series) = summary else { return None };
             (series.interval > Millis::ZERO).then_some(series.interval)
         };
+        // The summaries are sorted by key, so the series of one metric are neighbours.
         let by_metric = summaries
             .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source);
         for series in by_metric {
@@ -190,7 +191,9 @@ impl Catalog {
     ) {
         for source in self.sources.values_mut() {
             let count = source.large_first_values.len();
-            source.large_first_values.retain(|(.., at)| now.since(*at) <= LARGE_FIRST_VALUE_LIFETIME);
+            source
+                .large_first_values
+                .retain(|(.., recorded_at)| now.since(*recorded_at) <= LARGE_FIRST_VALUE_LIFETIME);
             if source.large_first_values.len() < count {
                 self.version += 1;
             }
@@ -219,10 +222,11 @@ impl Catalog {
         lifetime: Millis,
     ) {
         for source in self.sources.values_mut() {
-            source.ended.retain(|_, ended| {
-                let expired = ended.extract_if(.., |(_, at)| now.since(*at) > lifetime).count();
-                self.version += expired as u64;
-                !ended.is_empty()
+            source.ended.retain(|_metric, ended_series| {
+                let is_expired = |(_, ended_at): &mut (_, UnixMillis)| now.since(*ended_at) > lifetime;
+                let removed = ended_series.extract_if(.., is_expired).count();
+                self.version += removed as u64; // Any change must raise the version.
+                !ended_series.is_empty()
             });
         }
         for key in series {
@@ -321,6 +325,7 @@ impl Catalog {
         let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BUCKET_BOUNDS)];
+        // Compare the bits, because a NaN never equals itself and would count as a change each time.
         let is_same =
             metric.bounds.iter().map(|bound| bound.to_bits()).eq(bounds.iter().map(|bound| bound.to_bits()));
         // Allow twice the limit, so that the entries that reached it can still store their bounds.

@@ -32,6 +32,7 @@ impl HistogramScrape {
     /// Returns the histogram's running total, or `None` if the scrape is incomplete or inconsistent.
     #[must_use]
     pub fn to_amount(&self) -> Option<Amount> {
+        // The map's keys are the bits of each bound, which do not sort like the numbers.
         let mut parts =
             Vec::from_iter(self.counts.iter().map(|(bound, count)| (f64::from_bits(*bound), *count)));
         parts.sort_by(|(bound, _), (other, _)| bound.total_cmp(other));

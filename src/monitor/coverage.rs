@@ -106,6 +106,7 @@ impl CoverageTracker {
         to: UnixMillis,
     ) {
         let scope = LossScope::PartOf(source.clone());
+        // Clients can make up source names, so only a source with its own partition is exempt from the limit.
         if has_quota || self.losses.len() < MAX_TRACKED_SOURCES || self.losses.contains_key(&scope) {
             self.record(scope, loss, from, to);
         }
@@ -185,12 +186,13 @@ impl CoverageTracker {
             let may_recur = cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed;
             lossy.contains(source) || (is_recent && may_recur)
         });
+        // These are the silent relays that were recorded for this window, by source.
         let mut relays = std::mem::take(&mut self.relays);
         for (source, cause) in causes {
             let before = self.streaks.get(&source);
             let first = before.map_or(window, |streak| streak.first);
-            let has_recurred =
-                before.is_some_and(|streak| streak.has_recurred || streak.last.next() < window);
+            let has_skipped_window = |streak: &LossStreak| streak.last.next() < window;
+            let has_recurred = before.is_some_and(|streak| streak.has_recurred || has_skipped_window(streak));
             let incomplete =
                 IncompleteData { cause, since: first.start(self.window), relay: relays.remove(&source) };
             self.streaks.insert(source, LossStreak { incomplete, first, last: window, has_recurred });

@@ -41,6 +41,8 @@ impl Crashes {
         if crashed_series.is_empty() {
             return;
         }
+        // Only rules 4 detect crashes. Looking up a selector returns the sources of the series that it
+        // matches.
         let crashed =
             SeriesLookup::new(Rules::Four, crashed_series.iter().map(|series| (series, &series.source)));
         for (failures, successes) in &reads.failure_counts {
@@ -76,7 +78,7 @@ impl Crashes {
     /// Removes the running totals from the success counters that recently lost a sender. They cover only the
     /// surviving senders, so the fold would wrongly conclude that no success was missed. Also stores `list`
     /// for the next window.
-    pub(crate) fn hide_totals(
+    pub(crate) fn hide_totals_and_store_list(
         &mut self,
         summaries: &mut SortedSummaries,
         list: Option<&IncompleteSeries>,

@@ -199,7 +199,8 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         // Nothing is confirmed from before a suspension, or before a loss whose sources are unknown.
         let earliest_start = self.resumed_at.max(relayed.missed_at);
         let delivered = |earliest_start: UnixMillis, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
-            // Only the intersection of the senders' periods is confirmed.
+            // Only the intersection of the senders' periods is confirmed: the latest start and the earliest
+            // end.
             let mut since = earliest_start;
             let mut until = queued_until;
             for period in periods {
@@ -287,9 +288,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         let empty_period = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };
         let period = self.senders.entry(sender).or_insert(empty_period);
         // Find the newest time for which the replica has responded to every body that was then on disk.
-        if let Some((delivered, _)) = self.progress_records.iter().rev().find(|(_, durable)| *durable < next)
-        {
-            period.until = period.until.max(*delivered);
+        let mut newest_first = self.progress_records.iter().rev();
+        if let Some((queued_until, _)) = newest_first.find(|(_, newest_body)| *newest_body < next) {
+            period.until = period.until.max(*queued_until);
         }
         if lost > period.lost {
             // A loss starts a new period.

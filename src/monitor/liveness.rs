@@ -32,7 +32,7 @@ impl ActiveSources {
 
     /// Closes a window and all earlier ones. Adds a synthetic heartbeat series to the summary for each source
     /// that sent data in the window, as far as the summary has capacity.
-    pub(crate) fn close(
+    pub(crate) fn close_and_add_heartbeats(
         &mut self,
         window: WindowIndex,
         summary: &mut WindowSummary,

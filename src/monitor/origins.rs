@@ -80,7 +80,8 @@ struct Route {
 }
 
 impl Route {
-    /// Records that the source used this route at the time `used`. Returns whether the change must be saved.
+    /// Records that the source used this route at the time `used`, which is before `now` if a heartbeat
+    /// reports it. Returns whether the change must be saved.
     fn record_use(&mut self, used: UnixMillis, now: UnixMillis) -> bool {
         let is_new_route = self.last == UnixMillis::ZERO;
         if is_new_route {
@@ -96,9 +97,9 @@ impl Route {
     /// Stores when the source first used the other route `name`, which later shows whether that route has
     /// replaced this one. Returns whether anything changed.
     fn record_use_of_other(&mut self, name: &str, used: UnixMillis) -> bool {
-        let is_new = used <= self.first.plus(MAX_ROUTE_OVERLAP);
-        let is_alive = used <= self.seen.plus(IN_FLIGHT_GRACE_PERIOD);
-        if is_new && is_alive {
+        let is_this_route_new = used <= self.first.plus(MAX_ROUTE_OVERLAP);
+        let is_this_relay_alive = used <= self.seen.plus(IN_FLIGHT_GRACE_PERIOD);
+        if is_this_route_new && is_this_relay_alive {
             return false; // The source is still moving from the other route to this one.
         }
         if self.others.contains_key(name) || self.others.len() >= MAX_ROUTES {
@@ -188,11 +189,13 @@ impl Origins {
                 metrics.iter().map(move |(name, interval)| ((source, name), interval.as_millis()))
             })
         }
-        // Differences of up to 1/16 of an interval are jitter.
-        let is_same = entries(&measured).count() == entries(&self.intervals).count()
+        let differs_by_jitter = |new_ms: u64, old_ms: u64| new_ms.abs_diff(old_ms) <= old_ms / 16;
+        // Both maps are sorted, so the same metrics are at the same positions.
+        let has_same_length = entries(&measured).count() == entries(&self.intervals).count();
+        let is_same = has_same_length
             && entries(&measured).zip(entries(&self.intervals)).all(
                 |((metric, new_ms), (old_metric, old_ms))| {
-                    metric == old_metric && new_ms.abs_diff(old_ms) <= old_ms / 16
+                    metric == old_metric && differs_by_jitter(new_ms, old_ms)
                 },
             );
         if !is_same {
@@ -304,6 +307,7 @@ impl Origins {
         let has_space = routes.len() < MAX_ROUTES || name == DIRECT_ROUTE_NAME || routes.contains_key(name);
         let name = if has_space { name } else { UNKNOWN_RELAY_NAME };
 
+        // The source's other relays need this use to decide later whether this route has replaced them.
         for (relay_name, relay) in routes.iter_mut() {
             let is_other_relay = relay_name != name && relay_name != DIRECT_ROUTE_NAME;
             if is_other_relay {
@@ -389,17 +393,19 @@ impl Origins {
             };
             let waiting =
                 routes.iter().filter(|(name, route)| *name != DIRECT_ROUTE_NAME && !is_confirmed(route));
+            // These are copies, because the loop removes routes.
             let waiting: Vec<(String, Route)> =
                 waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
-            for (name, route) in waiting {
+            for (relay_name, relay) in waiting {
                 // Stop waiting for a silent relay if another route has replaced it.
-                let has_moved = route.seen < start
-                    && routes.iter().any(|(name, other)| route.is_replaced_by(name, other, start));
+                let is_silent = relay.seen < start;
+                let has_moved =
+                    is_silent && routes.iter().any(|(name, other)| relay.is_replaced_by(name, other, start));
                 if has_moved {
-                    routes.remove(&name);
+                    routes.remove(&relay_name);
                     self.is_unsaved = true;
                 } else {
-                    unconfirmed.insert(source.clone(), name);
+                    unconfirmed.insert(source.clone(), relay_name);
                 }
             }
         }

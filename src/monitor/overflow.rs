@@ -42,6 +42,7 @@ impl Overflows {
         if self.0.len() >= MAX_TOTALS {
             self.0.clear();
         }
+        // `SenderId` only serves as a hash of the stream's identity here.
         let stream = SenderId::from_hash((
             point.identity,
             context.sender,

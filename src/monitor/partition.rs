@@ -78,7 +78,8 @@ impl SourcePartition {
     }
 
     /// Adds a point to its window, or skips it if its series is not selected. `on_new_series` is called for a
-    /// series that is not in the index, with whether it is selected.
+    /// series that is not in the index, with whether it is selected. `per_stream` is the number of samples
+    /// that a window keeps for each stream.
     pub(crate) fn add_point(
         &mut self,
         incoming: PointInContext<'_>,
@@ -104,8 +105,8 @@ impl SourcePartition {
         &mut self.senders.exports
     }
 
-    /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not
-    /// selected.
+    /// Returns the ID of the point's series, and adds the series to the index if needed. If no policy or
+    /// target selects the series, lists it in `unselected` instead and returns `None`.
     fn resolve_series(
         &mut self,
         point: &BatchPoint<'_>,
@@ -117,7 +118,7 @@ impl SourcePartition {
         if self.unselected.try_skip(point, context.sender, source) {
             return Ok(None);
         }
-        if let Some(series) = self.index.find(point) {
+        if let Some(series) = self.index.find_and_touch(point) {
             return Ok(Some(series));
         }
         let key = point.series_key();
@@ -143,7 +144,7 @@ impl SourcePartition {
             // A counter whose samples were skipped must not be counted from zero, so treat it as evicted.
             // The time is rounded up, because it has lost its nanoseconds.
             let latest_possible_start = UnixNanos::from_millis(skipped_until.plus(Millis::new(1)));
-            self.index.forget_stream(series, latest_possible_start);
+            self.index.record_evicted_start(series, latest_possible_start);
         }
         Ok(Some(series))
     }
@@ -156,6 +157,7 @@ impl SourcePartition {
             selecting.pin_window(window);
         }
         for series in leftovers {
+            // Listing the series keeps its counters from being counted from zero if it is selected again.
             if let Some(SeriesEntry { key, kind, identity, fingerprint, last_sample, .. }) =
                 self.index.entry(series)
             {
@@ -192,6 +194,8 @@ impl SourcePartition {
             let summary = summaries.slot(*id).take()?;
             Some((((**key).clone(), *kind), summary))
         }));
+        // Only one of `senders` (rules 4) and `streams` (earlier rules) is in use, so no count is
+        // overwritten.
         let mut evicted = self.senders.evict(closing, &mut self.index);
         self.drop_ended_gauges(&ended);
         let idle_since = closing.window.start(closing.length).minus(SERIES_IDLE_TIMEOUT);
@@ -242,14 +246,17 @@ impl SourcePartition {
         if self.rules.tracks_senders() {
             return (self.senders.close(closing, &mut samples, &self.index), samples.ended);
         }
-        let PartitionSummary { mut summaries, newest: newest_sample_times, without_baseline: unknown } =
-            before_rules_4::summarize(&samples, self.rules, &mut self.streams, &self.index);
+        let PartitionSummary {
+            mut summaries,
+            newest: newest_sample_times,
+            without_baseline: unknown_increases,
+        } = before_rules_4::summarize(&samples, self.rules, &mut self.streams, &self.index);
         for (series, time) in newest_sample_times {
             if let Some(summary) = summaries.slot(series) {
                 self.index.record_export_timing(series, time.to_millis(), summary, closing.length);
             }
         }
-        let entries = unknown.iter().filter_map(|series| self.index.entry(*series));
+        let entries = unknown_increases.iter().filter_map(|series| self.index.entry(*series));
         without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
         (summaries, samples.ended)
     }

@@ -461,6 +461,7 @@ impl Batch {
         text: impl FnOnce() -> String,
     ) {
         let reason = RefusalReason::NotFinite;
+        // Listing the series limits the loss to it. Beyond the size limit, the whole metric counts as lost.
         let is_listed = self.not_finite.len() < MAX_NOT_FINITE_BYTES;
         if is_listed {
             self.not_finite.extend_from_slice(identity);
@@ -474,6 +475,7 @@ impl Batch {
         std::iter::from_fn(move || SeriesKey::deserialize(&mut rest).ok())
     }
 
+    /// Counts refused points by reason and by source. `text` builds the example for a reason's first refusal.
     fn count_refused(
         &mut self,
         source: Option<&SourceId>,
@@ -560,10 +562,11 @@ impl Batch {
     /// Returns the points in request order, each with its sender and role.
     #[doc(hidden)]
     pub fn points_in_context(&self) -> impl Iterator<Item = (BatchPoint<'_>, PointContext)> {
-        let mut runs = self.contexts.iter().peekable();
+        // A context is stored once, with the index of the first point that it applies to.
+        let mut changes = self.contexts.iter().peekable();
         let mut current = PointContext::default();
         self.points().enumerate().map(move |(index, point)| {
-            while let Some((_, context)) = runs.next_if(|(first, _)| *first <= index) {
+            while let Some((_, context)) = changes.next_if(|(first_point, _)| *first_point <= index) {
                 current = *context;
             }
             (point, current)

@@ -16,15 +16,17 @@ pub struct PolicyReads {
 }
 
 impl PolicyReads {
+    /// Collects the selectors of failures and successes of each `failing` policy, and the selectors whose
+    /// series a policy adds up.
     #[must_use]
     pub fn from_genesis(genesis: &Genesis) -> Self {
-        let counts = genesis.policies.iter().filter_map(|policy| {
+        let failures_and_successes = genesis.policies.iter().filter_map(|policy| {
             let Condition::Failing(failing) = &policy.condition else { return None };
             Some((policy.indicator.selector.clone(), failing.successes.selector.clone()))
         });
         let sums = genesis.indicators().filter(|indicator| indicator.combine == SeriesAggregation::Sum);
         Self {
-            failure_counts: counts.collect(),
+            failure_counts: failures_and_successes.collect(),
             sums: SeriesSelection::new(sums.map(|indicator| &indicator.selector)),
         }
     }

@@ -85,11 +85,12 @@ impl RecentLosses {
             LossScope::All => self.all = self.all.max(Some(until)),
             LossScope::Others => self.others = self.others.max(Some(until)),
             LossScope::Source(source) => self.record(source, has_quota(source), LostPart::Source, until),
-            LossScope::PartOf(_) => {}
+            LossScope::PartOf(_) => {} // The affected series were recorded when their points were refused.
         }
     }
 
-    /// Records that a part of a source may have lost samples from before `until`.
+    /// Records that a part of a source may have lost samples from before `until`. `has_quota` means that the
+    /// source has a dedicated partition, which exempts it from the limit on tracked sources.
     pub(crate) fn record(
         &mut self,
         source: &SourceId,

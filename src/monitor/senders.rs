@@ -145,6 +145,15 @@ enum MissedScrape {
     Removed,
 }
 
+/// One failed scrape or removal of a target. The time comes first, so the greater of two is the newer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ScrapeFailure {
+    at: UnixMillis,
+    missed: MissedScrape,
+    /// The hash of the target's labels.
+    labels: SenderId,
+}
+
 /// A target whose newest scrape failed.
 #[derive(Clone, Copy, Debug)]
 struct FailingTarget {
@@ -166,7 +175,7 @@ pub(crate) struct Exports {
     open: BTreeMap<WindowIndex, WindowExports>,
     closed: BTreeMap<SenderId, EarlierExport>,
     /// The newest of each sender's failed scrapes and removals in each open window.
-    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, (UnixMillis, MissedScrape, SenderId)>>,
+    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, ScrapeFailure>>,
     failing: BTreeMap<SenderId, FailingTarget>,
     /// The targets that were removed in the newest closed window.
     removed: BTreeSet<SenderId>,
@@ -205,8 +214,7 @@ impl Exports {
         let Some(missed) = missed_scrape(point, context.role) else { return };
         let labels =
             if let PointRole::Scraped { labels, .. } = context.role { labels } else { SenderId::UNKNOWN };
-        // The time comes first, so the larger tuple is the newer failure.
-        let failure = (point.sample.time.to_millis(), missed, labels);
+        let failure = ScrapeFailure { at: point.sample.time.to_millis(), missed, labels };
         let failures = self.open_failures.entry(window).or_default();
         if failures.len() < self.limit || failures.contains_key(&context.sender) {
             let newest_in_window = failures.entry(context.sender).or_insert(failure);
@@ -215,7 +223,7 @@ impl Exports {
     }
 
     /// Records that the point's sender has exported, if the point shows that. Only the newest export per
-    /// sender and window is kept.
+    /// sender and window is kept. `window` is the length of a window.
     pub(crate) fn record(
         &mut self,
         point: &BatchPoint<'_>,
@@ -255,21 +263,20 @@ impl Exports {
 
     /// Removes and returns the exports of a window, and updates which senders' scrapes are failing. Failures
     /// from before `since` are forgotten. Pass the result to [`Self::finish`] once the window is closed.
-    pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
+    pub(crate) fn start_closing(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
         self.removed.clear();
-        for (sender, (at, missed, labels)) in self.open_failures.remove(&window).unwrap_or_default() {
+        let failures = self.open_failures.remove(&window).unwrap_or_default();
+        for (sender, ScrapeFailure { at, missed, labels }) in failures {
             if missed == MissedScrape::Removed {
                 self.failing.remove(&sender);
                 self.removed.insert(sender);
             } else if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
-                let earlier = self.closed.get(&sender).map(|earlier| &earlier.export);
-                let success = exports.get(&sender).or(earlier).filter(|export| export.labels == Some(labels));
-                let known = self.failing.get(&sender).and_then(|target| target.succeeded_at);
-                let succeeded_at = success.map(|export| export.at).or(known);
+                let succeeded_at = self.last_successful_scrape(sender, labels, &exports);
                 self.failing.insert(sender, FailingTarget { failed_at: at, labels, succeeded_at });
             }
         }
+        // This comes before recovered targets are removed, so that an outage within the window counts too.
         self.newest_outage_start = self.failing.values().filter_map(|target| target.succeeded_at).max();
         // Targets with different labels can share an `instance`, and one's success says nothing about the other.
         self.failing.retain(|sender, FailingTarget { failed_at: at, labels, .. }| {
@@ -294,9 +301,26 @@ impl Exports {
     pub(crate) fn failed_scrapes(&self, window: WindowIndex) -> impl Iterator<Item = (SenderId, UnixMillis)> {
         let open = self.open_failures.range(..=window).flat_map(|(_, failures)| failures);
         let new = open
-            .filter(|(_, (_, missed, _))| *missed == MissedScrape::Failed)
-            .map(|(sender, (at, ..))| (*sender, *at));
+            .filter(|(_, failure)| failure.missed == MissedScrape::Failed)
+            .map(|(sender, failure)| (*sender, failure.at));
         self.failing.iter().map(|(sender, target)| (*sender, target.failed_at)).chain(new)
+    }
+
+    /// Returns when the target with these `labels` was last scraped successfully, if that is known. `exports`
+    /// are those of the window being closed.
+    fn last_successful_scrape(
+        &self,
+        sender: SenderId,
+        labels: SenderId,
+        exports: &WindowExports,
+    ) -> Option<UnixMillis> {
+        let earlier = self.closed.get(&sender).map(|earlier| &earlier.export);
+        let newest_export = exports.get(&sender).or(earlier);
+        match newest_export {
+            Some(export) if export.labels == Some(labels) => Some(export.at),
+            // The export has been forgotten, or is another target's, so keep the time from the last failure.
+            Some(_) | None => self.failing.get(&sender).and_then(|target| target.succeeded_at),
+        }
     }
 
     /// Links each sender that has no `up` series of its own to the failed scrape that wrote its end markers.
@@ -306,6 +330,7 @@ impl Exports {
         markers: impl Iterator<Item = (SenderId, UnixMillis)>,
         failed: &FailedScrapes,
     ) {
+        // `scraped_through` maps each such sender to its scrape target. A link ends when the target recovers.
         self.scraped_through.retain(|_, target| failed.contains_key(target));
         let by_time = LazyCell::new(|| BTreeMap::from_iter(failed.iter().map(|(target, at)| (*at, *target))));
         // `closed` has the senders with exports of their own in earlier windows.

@@ -192,7 +192,7 @@ impl SeriesIndex {
     }
 
     /// Returns the ID of the point's series if it is in the index, and updates its last sample time.
-    pub(crate) fn find(&mut self, point: &BatchPoint<'_>) -> Option<SeriesId> {
+    pub(crate) fn find_and_touch(&mut self, point: &BatchPoint<'_>) -> Option<SeriesId> {
         let is_match = |id: &SeriesId| {
             self.entry(*id).is_some_and(|entry| {
                 entry.fingerprint == point.fingerprint
@@ -218,7 +218,7 @@ impl SeriesIndex {
 
     /// Adds the point's series to the index, unless that exceeds a limit on series, sources or memory.
     pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {
-        // Only several sources together can reach this limit.
+        // `identities` is the size of all series' identities. Only several sources together reach its limit.
         if self.identities + point.identity.len() > MAX_TOTAL_IDENTITY_BYTES {
             return Err(RefusalReason::TooManySources);
         }
@@ -251,7 +251,8 @@ impl SeriesIndex {
         }))
     }
 
-    /// Stores an entry in a free slot and returns its ID.
+    /// Stores an entry in a free slot and returns its ID. To save memory, equal attributes are stored once
+    /// for all series.
     fn insert_entry(&mut self, mut entry: SeriesEntry) -> SeriesId {
         let key = Arc::make_mut(&mut entry.key);
         self.attributes.share(&mut key.attributes);
@@ -355,7 +356,9 @@ impl SeriesIndex {
         entry.forgotten.max(of_source)
     }
 
-    pub(crate) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
+    /// Records that a stream of this series with the given `start` time was evicted, so that it is not
+    /// counted from zero if it returns.
+    pub(crate) fn record_evicted_start(&mut self, id: SeriesId, start: UnixNanos) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
             entry.forgotten = entry.forgotten.max(start);
         }

@@ -124,6 +124,7 @@ impl UnselectedList {
     /// time.
     pub(crate) fn try_skip(&mut self, point: &BatchPoint<'_>, sender: SenderId, source: &str) -> bool {
         let listed = self.listed.get_mut(source).and_then(|listed| listed.get_mut(&point.fingerprint));
+        // After a change of the selection, a series is unchecked and must be matched against it again.
         let Some(series) =
             listed.filter(|series| series.is_checked && series.matches(point.identity, point.sample.kind))
         else {

@@ -79,7 +79,9 @@ impl SeriesExportState {
         Self { time, value, is_partial: summary.is_partial(), gaps: [gap, previous_gap] }
     }
 
-    fn shortest_interval(&self) -> Option<Millis> {
+    /// Returns the series' export interval, if it has shown one. A missed export only lengthens a gap, so the
+    /// shorter of the last two gaps is the better estimate.
+    fn export_interval(&self) -> Option<Millis> {
         self.gaps.into_iter().flatten().min()
     }
 
@@ -96,6 +98,7 @@ impl SeriesExportState {
         end: UnixMillis,
     ) -> Option<PendingSeries> {
         let age = end.since(self.time);
+        // Giving up on a series too early would make sums too low, so this uses the longer gap.
         let has_stopped = match self.gaps.into_iter().flatten().max() {
             Some(longest) => age.times(2) >= longest.times(3), // Silent for 1.5 intervals.
             None => age > limit,
@@ -108,7 +111,7 @@ impl SeriesExportState {
             return Some(PendingSeries::Unseen);
         }
         // The metric's interval applies if the series has none.
-        let interval = self.shortest_interval().or(metric_interval);
+        let interval = self.export_interval().or(metric_interval);
         let is_on_time = interval.is_some_and(|interval| age <= interval);
         Some(match kind {
             MetricKind::Gauge | MetricKind::Sum if is_on_time => PendingSeries::Level(self.value),
@@ -132,14 +135,23 @@ pub(crate) struct ExportTracker {
     sources: BTreeMap<SourceId, UnixMillis>,
     /// The set of series that was selected for the report of the newest closed window.
     selection: Option<Arc<SeriesSelection>>,
-    /// The recent changes to the set of series that reports carry. Each has its time, the added selectors and
-    /// the previous set.
-    added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
+    /// The recent changes to the set of series that reports carry.
+    changes: Vec<SelectionChange>,
     /// The export intervals saved before the last restart. They apply until a source's intervals have been
     /// measured again.
     inherited: Option<ExportIntervals>,
     /// The export intervals as of the newest closed window, if they have not been saved yet.
     measured: Option<ExportIntervals>,
+}
+
+/// A change to the set of series that reports carry.
+#[derive(Clone, Debug)]
+struct SelectionChange {
+    /// The start of the first window with the new selection.
+    since: UnixMillis,
+    /// The selectors that `before` lacked.
+    added: Arc<SeriesSelection>,
+    before: Arc<SeriesSelection>,
 }
 
 /// The longest export interval of each metric, by source and name. Only intervals longer than a window are
@@ -178,7 +190,7 @@ impl<'a> MetricSeries<'a> {
             // interval, it is assumed to have the longest one.
             let may_be_slow = timing.time < lost_at;
             let assumed = may_be_slow.then(|| longest_interval(length));
-            interval = interval.max(timing.shortest_interval().or(assumed));
+            interval = interval.max(timing.export_interval().or(assumed));
         }
         interval.unwrap_or(longest_interval(length))
     }
@@ -195,7 +207,7 @@ impl ExportTracker {
             others: started_at,
             sources: BTreeMap::new(),
             selection: None,
-            added: Vec::new(),
+            changes: Vec::new(),
             inherited: None,
             measured: None,
         }
@@ -214,9 +226,9 @@ impl ExportTracker {
             return;
         };
         // A selector is warmed up once all of its series have had time to export, at which point it leaves
-        // `added`.
+        // `changes`.
         let is_warmed_up = |selector: &&Selector| {
-            self.added.iter().all(|(_, added, _)| added.selectors().binary_search(selector).is_err())
+            self.changes.iter().all(|change| change.added.selectors().binary_search(selector).is_err())
         };
         origins.record_warmed_up_selectors(selection.selectors().iter().filter(is_warmed_up));
     }
@@ -230,7 +242,7 @@ impl ExportTracker {
         length: Millis,
     ) {
         let start = window.start(length);
-        self.added.retain(|(since, ..)| start.since(*since) < longest_interval(length));
+        self.changes.retain(|change| start.since(change.since) < longest_interval(length));
         let before = self.selection.replace(Arc::clone(selection));
         if let Some(before) = before
             && before.digest() != selection.digest()
@@ -239,7 +251,8 @@ impl ExportTracker {
                 .selectors()
                 .iter()
                 .filter(|selector| before.selectors().binary_search(selector).is_err());
-            self.added.push((start, Arc::new(SeriesSelection::new(added)), before));
+            let added = Arc::new(SeriesSelection::new(added));
+            self.changes.push(SelectionChange { since: start, added, before });
         }
     }
 
@@ -257,6 +270,7 @@ impl ExportTracker {
         self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
     }
 
+    /// Returns when the source last may have lost samples. The replica's start counts as such a loss.
     fn last_data_loss_time(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
         let mut newest = self.all;
         if let Some(own) = self.sources.get(source) {
@@ -274,7 +288,7 @@ impl ExportTracker {
     /// lower bounds.
     ///
     /// `has_quota` returns whether a source has a dedicated partition, and `is_pooled` whether a metric is
-    /// summed over all sources.
+    /// summed over all sources. `length` is that of a window. Also updates the export intervals to save.
     pub(crate) fn awaited_series<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a SeriesEntry>,
@@ -291,9 +305,9 @@ impl ExportTracker {
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
         // For each recent change of the selection, the metrics of which it selects more series than before.
         let widened_by_change: Vec<BTreeSet<&str>> = self
-            .added
+            .changes
             .iter()
-            .map(|(_, added, before)| metrics_read_by_both(&metrics, added, before))
+            .map(|change| metrics_read_by_both(&metrics, &change.added, &change.before))
             .collect();
 
         let mut awaited = SummariesByKind::new();
@@ -313,7 +327,8 @@ impl ExportTracker {
                 awaited.extend([unseen_metric_entry(source, name)]);
             }
 
-            for ((since, added, _), widened) in self.added.iter().zip(&widened_by_change) {
+            for (SelectionChange { since, added, .. }, widened) in self.changes.iter().zip(&widened_by_change)
+            {
                 // A new selector may match series that have not exported since it was added, so the values
                 // that it matches are lower bounds until those are due.
                 let wait = wait_for_new_series(widened.contains(name), length);
@@ -358,7 +373,8 @@ fn is_within_interval(elapsed: Millis, interval: Millis) -> bool {
     elapsed.times(16) < interval.times(15)
 }
 
-/// Groups series by source and metric name. `start` is the start of the window that has just closed.
+/// Groups series by source and metric name. `start` is the start of the window that has just closed. A series
+/// without a sample in any closed window has no export timing yet, and is left out.
 fn group_by_metric<'a>(
     entries: impl Iterator<Item = &'a SeriesEntry>,
     start: UnixMillis,
@@ -368,7 +384,8 @@ fn group_by_metric<'a>(
         let Some(timing) = entry.cadence.as_deref() else { continue };
         let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
         if timing.time >= start {
-            metric.interval = metric.interval.max(timing.shortest_interval());
+            // A metric is complete only once its slowest series has exported.
+            metric.interval = metric.interval.max(timing.export_interval());
             metric.sampled.push(&entry.key);
         } else {
             metric.unsampled.push((entry, timing));
@@ -391,22 +408,26 @@ fn metrics_read_by_both<'a>(
         .collect()
 }
 
-/// Returns the saved export intervals, each raised to the measured interval if that is longer. Metrics that
-/// export in every window need no entry.
+/// Adds the measured export intervals of `metrics` to the saved `intervals`. After a restart, they show how
+/// long to wait until all series of a metric have exported, so the longer of two intervals is kept.
+///
+/// Metrics that export in every window need no entry. Of the others, only as many are merged as there are
+/// free entries, even if some of them already have one.
 fn merge_export_intervals(
     mut intervals: ExportIntervals,
     metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
     window: Millis,
 ) -> ExportIntervals {
-    let slow = metrics.iter().filter_map(|(key, metric)| {
-        let others = metric.unsampled.iter().filter_map(|(_, timing)| timing.shortest_interval());
-        let longest = others.chain(metric.interval).max()?;
+    let slow_metrics = metrics.iter().filter_map(|(key, metric)| {
+        // A metric's interval is that of its slowest series. `metric.interval` covers only the sampled ones.
+        let of_unsampled = metric.unsampled.iter().filter_map(|(_, timing)| timing.export_interval());
+        let longest = of_unsampled.chain(metric.interval).max()?;
         // Allow 1/16 of the interval for jitter in the exporter's timer.
         let exceeds_window = longest.times(15) > window.times(16);
         exceeds_window.then_some((key, longest))
     });
-    let space = MAX_SAVED_INTERVALS.saturating_sub(intervals.values().map(BTreeMap::len).sum());
-    for ((source, name), interval) in slow.take(space) {
+    let free_entries = MAX_SAVED_INTERVALS.saturating_sub(intervals.values().map(BTreeMap::len).sum());
+    for ((source, name), interval) in slow_metrics.take(free_entries) {
         let saved =
             intervals.entry((*source).clone()).or_default().entry((*name).to_owned()).or_insert(interval);
         *saved = interval.max(*saved);

@@ -35,7 +35,8 @@ pub(crate) struct PartitionSummary {
     pub(crate) without_baseline: Vec<SeriesId>,
 }
 
-/// Summarizes a window, and advances the streams. Windows must be closed in order.
+/// Summarizes a window's samples by series. Also stores each cumulative stream's last total in `streams`, as
+/// the baseline for the next window, so windows must be closed in order.
 pub(crate) fn summarize(
     window: &WindowSamples,
     rules: Rules,
@@ -44,6 +45,7 @@ pub(crate) fn summarize(
 ) -> PartitionSummary {
     let mut summaries = SeriesTable::for_index(index);
     summarize_levels(window, &mut summaries);
+    // Each series' increase over all its streams, and the number of samples behind it.
     let mut increases: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
     let mut add_increase = |series: SeriesId, amount: Amount, samples: u64| {
         let (total, count) = increases.entry(series).or_default();
@@ -68,7 +70,7 @@ pub(crate) fn summarize(
         }
     }
     for (key, samples) in &window.deltas {
-        for (_, (_, amount)) in samples.retained_samples() {
+        for (_time, (_start, amount)) in samples.retained_samples() {
             add_increase(key.series, amount.clone(), 1);
         }
     }
@@ -121,6 +123,8 @@ const fn summarize_gauge(level: CombinedLevel) -> SeriesSummary {
     SeriesSummary::Level { last, min, max, sum, samples }
 }
 
+/// Returns the summary of a series that rose by `amount`. For a histogram or summary, `amount.value` is the
+/// number of observations.
 fn summarize_increase(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSummary {
     match kind {
         MetricKind::Gauge | MetricKind::Sum | MetricKind::RisingSum => {

@@ -140,7 +140,8 @@ impl Streams {
             let stays = position.time.to_millis() >= since;
             if !stays {
                 *buckets -= position.last.bucket_count();
-                index.forget_stream(key.series, key.start);
+                // If this stream returns, it must not be taken for a new one and counted from zero.
+                index.record_evicted_start(key.series, key.start);
             }
             stays
         });
@@ -153,14 +154,17 @@ impl Streams {
         if quota::fits(self.positions.len(), self.buckets, self.max_streams) {
             return evicted;
         }
-        let usage =
-            self.positions.iter().map(|(key, position)| (*key, position.time, position.last.bucket_count()));
+        let usage = self.positions.iter().map(|(key, position)| quota::StreamUsage {
+            key: *key,
+            newest: position.time,
+            buckets: position.last.bucket_count(),
+        });
         for key in quota::surplus(usage.collect(), index, self.max_streams) {
             self.remove(&key);
             if let Some(entry) = index.entry(key.series) {
                 *evicted.entry(entry.key.source.clone()).or_default() += 1;
             }
-            index.forget_stream(key.series, key.start);
+            index.record_evicted_start(key.series, key.start);
         }
         evicted
     }

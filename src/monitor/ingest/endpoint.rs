@@ -342,6 +342,7 @@ impl IngestEndpoint {
             Err(error) => return self.reject_unread_body(&error, form, client, tenant),
         };
         let content_encoding = encoding.map(str::to_owned);
+        // The telemetry log stores the request as it arrived. Cloning `Bytes` copies no data.
         let logged = (LoggedRequest::new(form, encoding, tenant), body.clone());
         let encoded = EncodedBody { body, form, content_encoding, reservation: permit.map(Arc::new) };
         let batch = match self.decoding.decode_with_hints(encoded, tenant, self.monitor.type_hints()).await {
@@ -461,6 +462,7 @@ impl IngestEndpoint {
         }
         let oldest_sample = now.minus(UNREAD_SAMPLE_AGE);
         let is_direct_tenant = tenant.is_some() && !client.is_relay();
+        // Rules 1 cannot name the sources that lost samples.
         let has_rules_1 = !self.monitor.rules().reports_name_missed_sources();
         if is_direct_tenant || has_rules_1 {
             // Marks the sources of the token, or all sources if there is no token.

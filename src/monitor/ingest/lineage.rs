@@ -236,7 +236,8 @@ impl SharedLineageState {
         })
     }
 
-    /// Serializes the lineage state. Returns `None` if no event has been received yet.
+    /// Serializes the lineage state. `saved` records whether the replica has stopped, or may still
+    /// acknowledge further events. Returns `None` if no event has been received yet.
     #[must_use]
     pub fn save(&self, saved: IngestStateAtSave) -> Option<Vec<u8>> {
         let state = {
@@ -333,7 +334,8 @@ impl SharedLineageState {
         let process_until = close.minus(PROCESSING_DELAY);
         let events = arrivals.inbox.take_before(process_until);
         let delivered = origins.with_locked_origins(|origins| origins.confirmed_period(&lineage_source_id()));
-        let is_behind = analysis.record_lost_events(&mut arrivals.last_unavailable_at, delivered, close);
+        let may_await_events =
+            analysis.record_lost_events(&mut arrivals.last_unavailable_at, delivered, close);
         drop(arrivals);
         let mut measured = analysis.tracker.advance(events, process_until);
         // A replica that has never received lineage reports no gauges.
@@ -345,10 +347,10 @@ impl SharedLineageState {
         if has_rules_3 {
             add_selected_spellings(&mut measured.gauges, monitor, window);
         }
-        let is_partial = measured.is_partial || is_behind;
+        let is_partial = measured.is_partial || may_await_events;
         analysis.log_changes(measured.flaws, is_partial);
         if is_partial {
-            if has_rules_3 && !is_behind {
+            if has_rules_3 && !may_await_events {
                 // A confirmed race still counts, although others may have been missed.
                 keep_races_as_lower_bounds(&mut measured.gauges, monitor);
             } else {
@@ -404,6 +406,7 @@ impl AnalysisState {
         if self.delivered_until.is_some_and(|before| before < since) {
             self.tracker.record_missed_events(since);
         }
+        // After a relay's loss, `until` can lie before `since`. The same gap must not be recorded again.
         self.delivered_until = Some(until.max(since));
         until < close
     }
@@ -411,6 +414,7 @@ impl AnalysisState {
     /// Marks the gauges of data sets on which a race may have been missed as lower bounds, and logs the newly
     /// affected data sets.
     fn mark_uncertain_gauges(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
+        // A data set is identified by its gauges' attributes, and has a gauge that flags it as uncertain.
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
         for gauge in gauges.iter().filter(|gauge| unknown.contains(&gauge.attributes)) {

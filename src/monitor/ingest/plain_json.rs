@@ -150,8 +150,8 @@ impl SampleBatch {
             }
             let nanos = |JsonTimestamp(millis): &JsonTimestamp| millis.saturating_mul(NANOS_PER_MILLI);
             let start = sample.start_ms.as_ref().map_or(0, nanos);
-            let head = PointHeader { start, time: nanos(&sample.at_ms), flags: 0 };
-            into.add_number(sample.kind.shape(), head, Some(sample.value.0));
+            let header = PointHeader { start, time: nanos(&sample.at_ms), flags: 0 };
+            into.add_number(sample.kind.shape(), header, Some(sample.value.0));
         }
     }
 }

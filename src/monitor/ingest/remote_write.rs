@@ -370,7 +370,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let type_label = self.labels.value(TYPE_LABEL);
         let shape = self.number_shape(job, name, type_label);
         for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
-            let (head, value) = read_sample(sample, byte)?;
+            let (header, value) = read_sample(sample, byte)?;
             let tracks_scrapes = self.context.rules.tracks_senders();
             if tracks_scrapes {
                 // REMOTE-9: only `up` shows whether the sender's scrape succeeded.
@@ -385,7 +385,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
                 };
                 self.into.set_context(PointContext::new(sender, role));
             }
-            self.into.add_number(shape, head, Some(PointValue::Double(value)));
+            self.into.add_number(shape, header, Some(PointValue::Double(value)));
             Ok(())
         })
     }
@@ -414,6 +414,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
     ) -> Result<(), RemoteWriteError> {
         self.begin_series(name, Some(BUCKET_BOUND_LABEL));
         let bound = self.labels.value(BUCKET_BOUND_LABEL).and_then(|bound| bound.parse().ok());
+        // `self.labels.name` is the series' own name, which still has its suffix.
         let role = if self.labels.name.ends_with("_sum") {
             Some(PointRole::BucketSum)
         } else if self.labels.name.ends_with("_count") {
@@ -422,10 +423,10 @@ impl<'a> WriteRequestReader<'_, 'a> {
             bound.filter(|bound: &f64| !bound.is_nan()).map(PointRole::Bucket)
         };
         for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
-            let (head, value) = read_sample(sample, byte)?;
+            let (header, value) = read_sample(sample, byte)?;
             if let Some(role) = role {
                 self.into.set_context(PointContext::new(sender, role));
-                self.into.add_histogram_part(head, value);
+                self.into.add_histogram_part(header, value);
             } else {
                 // The bucket has no valid `le` label.
                 self.into.refuse(RefusalReason::BadBuckets, 1);

@@ -47,15 +47,17 @@ impl Monitor {
     }
 
     /// Fits the `sampled` series into a report, and returns it with the number of omitted series per source.
-    /// A source with too many series cannot take the capacity that other sources need for their `awaited`
-    /// series.
+    ///
+    /// If all of them fit, the caller adds the `awaited` series afterwards. Otherwise a source with too many
+    /// series would leave no capacity for the awaited series of other sources, so those are included here.
     pub(super) fn fill_report(
         &self,
         sampled: SortedSummaries,
         awaited: &SummariesByKind,
         capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
-        let allocate = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
+        let allocate =
+            |summaries| capacity.allocate(summaries, &self.priority_sources, self.parameters.rules);
         if awaited.is_empty() {
             return allocate(sampled);
         }
@@ -71,13 +73,15 @@ impl Monitor {
             .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
         all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
         let (with_awaited, left_out_with_awaited) = allocate(all.into_iter().collect());
-        // Use the second result only if it omits series of the same sources as the first.
+        // The awaited series must not cost another source its sampled ones, so use the second result only if
+        // it omits series of the same sources as the first.
         let cuts_same_sources = left_out_with_awaited.keys().eq(left_out.keys());
         if cuts_same_sources { (with_awaited, left_out_with_awaited) } else { (summary, left_out) }
     }
 
     /// Adds the series that are active but did not export in this window, using the report's remaining
-    /// capacity. A source whose series do not fit gets one entry per metric instead.
+    /// capacity. A source whose series do not fit gets one entry per metric instead. If even those do not
+    /// fit, a loss is recorded at `start`, the start of the window.
     pub(super) fn add_series_awaiting_export(
         &mut self,
         summary: &mut WindowSummary,

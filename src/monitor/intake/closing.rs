@@ -32,6 +32,7 @@ impl Monitor {
         let mut heartbeats = SortedSummaries::new();
         let mut awaited = SummariesByKind::new();
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
+        // Without a selection, as under rules 1, a report carries every series.
         if let Some(selection) = &selection {
             heartbeats = self.apply_selection(&mut summaries, selection);
         }
@@ -117,7 +118,7 @@ impl Monitor {
             None => list.cut_off = cut_off.into_iter().map(|series| series.source).collect(),
         }
         let list = self.recent_losses.complete_list(list);
-        self.crashes.hide_totals(summaries, list.as_ref(), end, self.lookback);
+        self.crashes.hide_totals_and_store_list(summaries, list.as_ref(), end, self.lookback);
 
         let partitions = self.dedicated.values().chain([&self.others]);
         self.recent_losses
@@ -142,6 +143,7 @@ impl Monitor {
         let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
         let list =
             incomplete.map(|list| (IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list))));
+        // The list gets its space first, and joins the summary after the sampled series have been chosen.
         let mut reserved = WindowSummary { series: list.into_iter().collect() };
         // The list of incomplete series counts only towards the byte limit. Every replica has one after it
         // starts, and it must not displace a series.
@@ -161,7 +163,7 @@ impl Monitor {
                 capacity.remaining_after(&summary).allocate(heartbeats, &self.priority_sources, rules);
             summary.series.append(&mut heartbeats.series);
         }
-        self.active_sources.close(window, &mut summary, capacity);
+        self.active_sources.close_and_add_heartbeats(window, &mut summary, capacity);
         self.record_omitted_series(&left_out, &kind_conflicts, start);
         (summary, left_out.values().sum())
     }
@@ -224,6 +226,7 @@ impl Monitor {
         let mut evicted = BTreeMap::new();
         let mut without_baseline = BTreeSet::new();
         self.update_recent_losses(window);
+        // A scrape target's series can name another source, so each partition needs the failures of all.
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
         let failed_scrapes =
             &partitions.flat_map(|partition| partition.exports().failed_scrapes(window)).collect();
@@ -296,6 +299,7 @@ impl Monitor {
 fn drop_replaced_series(summaries: &mut SortedSummaries) {
     summaries
         .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
+    // The summaries are sorted, so two kinds of one series are neighbours.
     summaries.dedup_by(|next, kept| {
         let ((next_key, next_kind), _) = &*next;
         let ((kept_key, kept_kind), kept_summary) = &*kept;

@@ -259,6 +259,7 @@ impl Monitor {
     pub fn record_process_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let previous_call = self.running_at.replace(now).unwrap_or(now);
+        // A stall lasts over half a window, but senders give up after `EXPORT_TIMEOUT` whatever the window.
         let threshold = Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
         let is_stall = now.since(previous_call) > threshold;
         // Rules 1 ignore stalls, because any loss would invalidate their whole report.
@@ -288,8 +289,9 @@ impl Monitor {
         self.export_tracker.sync_with_origins(origins);
         let start = window.start(self.parameters.window);
         let window_end = window.end_time(self.parameters.window);
-        // A window's samples still reach a relay during the grace period, so the relay must not have failed
-        // then either. The second half of a long grace period is exempt, to allow for slow relays.
+        // A window's samples still reach a relay during the grace period, from `window_end` until `now`. So
+        // the relay must also confirm that time, up to one further window. The second half of a long grace
+        // period is exempt, to allow for slow relays.
         let allowed_lag = MAX_HEARTBEAT_AGE.max(Millis::new(now.since(window_end).as_millis() / 2));
         let required_until =
             now.minus(allowed_lag).clamp(window_end, window_end.plus(self.parameters.window));

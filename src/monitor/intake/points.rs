@@ -111,10 +111,11 @@ impl Monitor {
         let period = (now.minus(self.parameters.window), now);
         for (point, context) in batch.points_in_context() {
             let key = point.series_key();
-            if is_overflow(&key)
-                && self.selecting.is_metric_selected(&key.source, &key.name)
-                && self.overflows.record(&point, context)
-            {
+            if !is_overflow(&key) || !self.selecting.is_metric_selected(&key.source, &key.name) {
+                continue;
+            }
+            let has_new_overflow = self.overflows.record(&point, context);
+            if has_new_overflow {
                 // An overflow gauge keeps only one of its values, so not even a total is known.
                 let part = if point.sample.kind == MetricKind::Gauge {
                     LostPart::Metric(&key.name)
@@ -275,6 +276,8 @@ impl Monitor {
         if tracks_senders {
             partition.exports().record(point, context, self.parameters.window);
         }
+
+        // The partition calls this only for a series that it does not have yet.
         let add_to_catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
             // Other than heartbeats, deltas may be exported only when something happens.
@@ -301,7 +304,8 @@ impl Monitor {
         added
     }
 
-    /// Returns the open window for a point, or an error if its timestamp is too far ahead.
+    /// Returns the open window for a point, or an error if its timestamp is too far ahead. A late point gets
+    /// the oldest open window, because the caller records a failed scrape there before it refuses the point.
     fn find_window(
         &self,
         point: &BatchPoint<'_>,

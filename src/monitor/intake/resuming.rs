@@ -70,7 +70,7 @@ impl Monitor {
             let has_quota = |_: &_| true; // Not used for a loss of all sources.
             self.recent_losses.record_scope(&LossScope::All, has_quota, now);
         }
-        // Give relays time to deliver their backlog before the first report.
+        // Give relays time to deliver their backlog before the first report. A short downtime needs less.
         let ready_at = now.plus(downtime.min(WAIT_FOR_RELAYS));
         let first_reported = WindowIndex::from_time(ready_at, window);
         if window == old_window {
@@ -86,7 +86,9 @@ impl Monitor {
             self.oldest_open = first_reported;
             unreported.oldest_open = WindowIndex::from_time(now, window);
         }
+
         self.unreported = Some(unreported);
+        // The monitor counts as listening only from `ready_at`, so the first report declares a loss.
         self.coverage = CoverageTracker::new(self.parameters.rules, window, ready_at);
         self.recent_losses.record_downtime(now);
         self.tally = IngestTally::new();
@@ -113,7 +115,7 @@ impl Monitor {
     /// Closes the windows before `until` without reporting them, and adds their increases to `unreported`.
     fn close_unreported(&mut self, unreported: &mut Unreported, until: WindowIndex) {
         let length = self.parameters.window;
-        let first_reported = self.oldest_open;
+        let saved_oldest_open = self.oldest_open;
         while let Some(window) = self.partitions().filter_map(SourcePartition::oldest_window).min()
             && window < until
         {
@@ -123,7 +125,7 @@ impl Monitor {
                 let SeriesSummary::Combined(CombinedSeries { value: CombinedValue::Growth(growth), .. }) =
                     summary
                 else {
-                    continue;
+                    continue; // Only increases are carried over. A later sample replaces a level.
                 };
                 for (age, increase) in growth.increases {
                     // `age` is how many windows ago the increase's period began, if known. Store that as a
@@ -135,7 +137,7 @@ impl Monitor {
                 }
             }
         }
-        self.oldest_open = first_reported;
+        self.oldest_open = saved_oldest_open;
         unreported.oldest_open = unreported.oldest_open.max(until);
     }
 }

@@ -74,6 +74,15 @@ impl SeriesOutlook {
     }
 }
 
+/// A recent counter that has had no final export, and so should have a further sample.
+struct UnfinishedCounter {
+    sender: SenderId,
+    /// The time of its newest sample.
+    newest: UnixMillis,
+    /// Its export interval, if that is known.
+    interval: Option<Millis>,
+}
+
 /// Collects the streams of one series. It is reused for all series, to avoid allocations.
 #[derive(Default)]
 pub(super) struct SeriesCombiner<'a> {
@@ -83,8 +92,7 @@ pub(super) struct SeriesCombiner<'a> {
     has_regular_sender: bool,
     /// The time of the newest sample of each recent counter, including those that no longer have a value.
     recent_times: Vec<UnixMillis>,
-    /// The sender, the time of the newest sample and the interval of each recent counter that should have a further one.
-    unfinished: Vec<(SenderId, UnixMillis, Option<Millis>)>,
+    unfinished: Vec<UnfinishedCounter>,
     /// The longest export interval of any stream, including those that no longer have a value.
     longest_interval: Option<Millis>,
     /// The senders whose running total has fallen in this window.
@@ -144,11 +152,13 @@ impl<'a> SeriesCombiner<'a> {
         samples: &mut SampleCursor<'_>,
         window: &StreamWindow<'_>,
     ) {
-        let sampled = take_if_next(&mut samples.levels, window.key)
+        let level_statistics = take_if_next(&mut samples.levels, window.key)
             .and_then(|levels| apply_levels(stream, levels, window));
         let has_counter_sample = self.apply_counter_samples(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
+        // Prometheus also writes a marker when a scrape fails, which does not end the series. A recent
+        // failure makes the stream unreachable. An older one does not, so its marker is ignored here.
         self.has_end_marker |= marker.is_some() && !window.closing.has_late_failure(window.key.sender);
         self.has_failing_target |= stream.is_unreachable && window.failed_scrape.is_some();
         let interval = stream.established_interval(window);
@@ -159,7 +169,7 @@ impl<'a> SeriesCombiner<'a> {
             let freshness = if has_counter_sample {
                 Freshness::Sampled
             } else {
-                freshness_of_value(stream, sampled.is_some(), window)
+                freshness_of_value(stream, level_statistics.is_some(), window)
             };
             self.parts.push(Part {
                 stream,
@@ -167,7 +177,7 @@ impl<'a> SeriesCombiner<'a> {
                 interval,
                 is_one_process: window.key.sender.is_one_process(),
                 totals: stream.totals(window.key),
-                sampled,
+                sampled: level_statistics,
             });
         }
     }
@@ -190,7 +200,11 @@ impl<'a> SeriesCombiner<'a> {
             // A counter whose first increase is unknown predates this replica, so its process is long-running
             // and must export again within the longest interval.
             let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
-            self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
+            self.unfinished.push(UnfinishedCounter {
+                sender: window.key.sender,
+                newest: stream.newest,
+                interval: interval.or(assumed),
+            });
         }
     }
 
@@ -219,12 +233,15 @@ impl<'a> SeriesCombiner<'a> {
         if is_left_out && export.is_none() {
             return false;
         }
+
+        // Move the stream on to this window's samples. An omitting export counts as a sample.
         let has_earlier_sample = stream.first > UnixMillis::ZERO;
         let previous = has_earlier_sample.then_some(stream.newest);
         let total_times = totals.iter().flat_map(|totals| totals.samples.times());
         let delta_times = deltas.into_iter().flat_map(SampleSet::times);
         let sample_times = total_times.chain(delta_times).chain(export);
         let gap = stream.advance(sample_times, window.closing.lookback);
+        // `advance` needed the whole stream, so the counter is borrowed again.
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         let elapsed = previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous));
         counter.begin_window(elapsed, stream.gaps, window.closing);
@@ -256,6 +273,7 @@ impl<'a> SeriesCombiner<'a> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
         // After a start or a loss, a regular sender may look new.
         self.has_regular_sender |= lost_until.is_some();
+        // The loss reaches into this window, so the window's statistics may lack samples.
         let is_partial = lost_until.is_some_and(|until| until > closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let mut value = match entry.kind {
@@ -306,7 +324,7 @@ impl<'a> SeriesCombiner<'a> {
         &self,
         closing: &Closing<'_>,
     ) -> impl Iterator<Item = (SenderId, UnixMillis)> {
-        self.unfinished.iter().filter_map(|(sender, newest, interval)| {
+        self.unfinished.iter().filter_map(|UnfinishedCounter { sender, newest, interval }| {
             let interval = interval.or(self.longest_interval)?;
             let is_overdue_at = |time: UnixMillis| is_overdue(time.since(*newest), interval);
             (is_overdue_at(closing.end()) && !is_overdue_at(closing.start())).then_some((*sender, *newest))
@@ -332,20 +350,19 @@ impl<'a> SeriesCombiner<'a> {
         let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
         let latest_start = self.parts.iter().map(|part| part.stream.first).max()?;
         // A sender that has been silent since a new one started may have been replaced by it.
-        let is_on_time = |part: &Part<'_>| {
+        let is_current = |part: &Part<'_>| {
             part.freshness == Freshness::Sampled
                 || (part.freshness == Freshness::Carried && part.stream.newest >= latest_start)
         };
-        // If no sender is on time, the newest one is assumed to still exist.
-        let is_none_on_time = !self.parts.iter().any(is_on_time);
+        // If no sender is current, the newest one is assumed to still exist.
+        let is_none_current = !self.parts.iter().any(is_current);
         let is_certain =
-            |part: &&Part<'_>| is_on_time(part) || (is_none_on_time && part.stream.newest == newest);
+            |part: &&Part<'_>| is_current(part) || (is_none_current && part.stream.newest == newest);
         let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
         // Senders that have long been unreachable no longer count at all.
-        let overdue =
-            self.parts.iter().filter(|part| !is_certain(part) && part.freshness > Freshness::LongUnreachable);
-        let overdue = overdue.map(Part::level).reduce(pooled);
-        let doubt = overdue.map_or(LevelDoubt::None, |CombinedLevel { min, max, sum, samples, .. }| {
+        let is_doubtful = |part: &&Part<'_>| !is_certain(part) && part.freshness > Freshness::LongUnreachable;
+        let doubtful = self.parts.iter().filter(is_doubtful).map(Part::level).reduce(pooled);
+        let doubt = doubtful.map_or(LevelDoubt::None, |CombinedLevel { min, max, sum, samples, .. }| {
             LevelDoubt::Gauge { min, max, sum, samples }
         });
         Some(CombinedLevel { last, doubt, ..certain })
@@ -362,6 +379,7 @@ impl<'a> SeriesCombiner<'a> {
             // The total counts as one sample, so its `sum` is the sum of the senders' means.
             total.sum = total.sum.plus(level.sum.divided_by(level.samples).unwrap_or(level.last));
         }
+        // Without a positive sender the sum would fall, and without a negative one it would rise.
         let fall = self.doubtful_part(freshness, |level| level.max);
         let rise = self.doubtful_part(freshness, |level| Quantity::ZERO.minus(level.min));
         CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, ..total }
@@ -468,14 +486,13 @@ impl<'a> SeriesCombiner<'a> {
     fn series_outlook(&self, closing: &Closing<'_>, freshness: Freshness) -> SeriesOutlook {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let are_all_overdue = freshness == Freshness::Overdue;
+        // Tasks that export once each have no interval, so the gaps between them show when the next is due.
+        let is_next_task_overdue =
+            || is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
         SeriesOutlook {
             are_all_overdue,
             newest_window_start: WindowIndex::from_time(newest, closing.length).start(closing.length),
-            expects_next_task: are_all_overdue
-                && !is_overdue(
-                    closing.end().since(newest),
-                    self.longest_gap_between_senders(closing.lookback),
-                ),
+            expects_next_task: are_all_overdue && !is_next_task_overdue(),
         }
     }
 

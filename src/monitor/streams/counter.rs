@@ -228,6 +228,8 @@ impl Counter {
                 }
                 Some(last) => last.rise_to(total),
             };
+
+            // Store the new total, and count the step. An undated increase is only an upper bound.
             self.was_reset |= may_have_reset;
             self.total = Some(RunningTotal::new(total.clone(), time, dip));
             if let Some(correction) = correction {
@@ -314,6 +316,7 @@ impl Counter {
         // If processes share an identity, the export may be another one's, so the counter must also be overdue.
         let interval = gaps.interval(closing.lookback).unwrap_or(self.period);
         let is_late = interval > Millis::ZERO && is_overdue(export.since(newest), interval);
+        // `is_left_out` means that the previous export was already taken to omit this counter.
         (window.key.sender.is_one_process() || self.is_left_out || is_late).then_some(export)
     }
 
@@ -331,8 +334,8 @@ impl Counter {
         self.paces[0]
     }
 
-    /// Returns an increase and its period, from which the stream's rate follows. A very short period, such as that of
-    /// a final export, is joined with the previous one.
+    /// Returns an increase and its period, from which the stream's rate follows. A period of less than half
+    /// the previous one, such as that of a final export, would give an erratic rate, so the two are joined.
     pub(super) fn pace(&self) -> Pace {
         let [newest, earlier] = self.paces;
         if newest.elapsed.times(2) < earlier.elapsed {

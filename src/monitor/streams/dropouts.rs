@@ -21,6 +21,16 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 /// With the default settings, a series that was really removed is forgotten before its range can cause a page.
 const KEPT_FOR_LOOKBACKS: u64 = 5;
 
+/// A level whose value has expired while its sender still exports. Dropouts sort from oldest to newest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Dropout {
+    /// The time of its last sample.
+    newest: UnixMillis,
+    key: StreamKey,
+    /// The value of that sample.
+    last: Quantity,
+}
+
 impl SenderStreams {
     /// Gives a summary to each dropout: a gauge or up-down counter whose value has expired without an end
     /// marker, while its sender still exports. Its last value may still be true, so it stays a possible part
@@ -44,7 +54,7 @@ impl SenderStreams {
         let latest_starts = self.latest_start_by_metric(closing, index);
         // Of several senders of one series, the newest is written last.
         dropouts.sort_unstable();
-        for (newest, key, last) in dropouts {
+        for Dropout { newest, key, last } in dropouts {
             let Some((entry, stream)) = index.entry(key.series).zip(self.streams.get_mut(&key)) else {
                 continue;
             };
@@ -79,13 +89,13 @@ impl SenderStreams {
     }
 
     /// Returns the streams whose value has recently expired without an end marker, while their sender still
-    /// exports and their series has no summary. Each comes with the time and the value of its last sample.
+    /// exports and their series has no summary.
     fn find_dropouts(
         &self,
         closing: &Closing<'_>,
         exports: &WindowExports,
         summaries: &mut SeriesTable<SeriesSummary>,
-    ) -> Vec<(UnixMillis, StreamKey, Quantity)> {
+    ) -> Vec<Dropout> {
         let oldest_kept = closing.end().minus(closing.lookback.times(KEPT_FOR_LOOKBACKS));
         let recently_expired = oldest_kept..closing.oldest_live();
         let exported_recently = |sender| {
@@ -103,7 +113,7 @@ impl SenderStreams {
                 && summaries.slot(key.series).is_none()
                 && may_still_export(key.sender)
             {
-                dropouts.push((stream.newest, *key, last));
+                dropouts.push(Dropout { newest: stream.newest, key: *key, last });
             }
         }
         dropouts
@@ -113,6 +123,7 @@ impl SenderStreams {
 /// Returns the summary of a series that may still have the value `last`. It only widens the range of a sum,
 /// and has no value by itself.
 fn possible_level(kind: MetricKind, last: Quantity) -> SeriesSummary {
+    // The freshness alone marks the value as only possible. `doubt` just has the form that the kind requires.
     let doubt = if kind == MetricKind::Sum {
         LevelDoubt::Sum { fall: Quantity::ZERO, rise: Quantity::ZERO }
     } else {

@@ -145,7 +145,7 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) -> SeriesTable<SeriesSummary> {
         samples.join_classic_histograms();
-        let exports = self.exports.take(closing.window, closing.oldest_live());
+        let exports = self.exports.start_closing(closing.window, closing.oldest_live());
         self.exports.attribute_end_markers(
             samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis())),
             closing.failed_scrapes,
@@ -155,8 +155,8 @@ impl SenderStreams {
         let mut streams = self.streams.iter_mut().peekable();
         let mut cursor = samples.cursor();
         let mut combiner = SeriesCombiner::default();
-        let mut overdue = BTreeSet::new();
-        let mut cut_off = BTreeSet::new();
+        let mut overdue_senders = BTreeSet::new();
+        let mut crashed_senders = BTreeSet::new();
         let mut turnover = TurnoverFinder::default();
         let mut ended = BTreeSet::new();
         self.failing.clear();
@@ -177,8 +177,10 @@ impl SenderStreams {
             if let Some(entry) = entry {
                 // A sender may have crashed if its counter was reset, or if its next export is overdue.
                 let source = &entry.key.source;
-                cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
-                overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
+                crashed_senders.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
+                let newly_overdue = combiner.newly_overdue(closing);
+                overdue_senders
+                    .extend(newly_overdue.map(|(sender, last_export)| (source, sender, last_export)));
                 if combiner.has_ended() {
                     ended.insert(series);
                 }
@@ -192,8 +194,8 @@ impl SenderStreams {
         // Relate the series to each other: which were replaced in a deploy, and which just stopped.
         turnover.mark(index, export_spread(closing.length), &mut summaries);
         self.keep_dropouts(closing, &exports, index, &mut summaries);
-        cut_off.extend(self.find_cut_off_senders(overdue, export_spread(closing.length)));
-        self.record_cut_off_series(&cut_off, index);
+        crashed_senders.extend(self.find_cut_off_senders(overdue_senders, export_spread(closing.length)));
+        self.record_cut_off_series(&crashed_senders, index);
         ended.extend(self.find_ends_without_streams(closing, samples));
         self.record_ended_series(closing, &ended, index);
         self.finish_exports(exports, closing);
@@ -206,6 +208,7 @@ impl SenderStreams {
         closing: &Closing<'_>,
         samples: &WindowSamples,
     ) -> impl Iterator<Item = SeriesId> {
+        // Prometheus also writes end markers when a scrape fails, and those end no series.
         let is_end = |key: &&StreamKey| {
             let is_failing = closing.failed_scrapes.contains_key(&key.sender)
                 || self.exports.failed_scrape(key.sender, closing.failed_scrapes).is_some();
@@ -221,11 +224,13 @@ impl SenderStreams {
         ended: &BTreeSet<SeriesId>,
         index: &SeriesIndex,
     ) {
-        // In the shared partition, the target may belong to any other source.
+        // A recording rule's series also ends if it is computed from a scrape target that is failing. In the
+        // shared partition, that target may belong to any other source, so its outage proves nothing.
         let has_outage =
             closing.has_quota && self.exports.has_outage_since(closing.end().minus(MAX_RULE_DELAY));
         for entry in ended.iter().filter_map(|series| index.entry(*series)) {
-            if !has_outage || !is_recording_rule(&entry.key) {
+            let may_only_lack_target = has_outage && is_recording_rule(&entry.key);
+            if !may_only_lack_target {
                 self.ended.push(SeriesKey::clone(&entry.key));
             }
         }
@@ -267,6 +272,7 @@ impl SenderStreams {
         if overdue.is_empty() {
             return cut_off;
         }
+        // Streams without a start time, such as gauges and scraped counters, are left out.
         let counters = self.streams.iter().filter(|(key, _)| key.start > UnixNanos::ZERO);
         let last_samples = BTreeSet::from_iter(
             counters.filter_map(|(key, stream)| Some((key.sender, stream.newest, stream.is_early?))),
@@ -296,6 +302,7 @@ impl SenderStreams {
     ) {
         for key in samples.levels.keys() {
             let stream = self.streams.entry(*key).or_insert_with(Stream::level);
+            // A dormant stream's value expired long ago, so its new sample starts a new stream.
             if stream.is_dormant {
                 *stream = Stream::level();
             }
@@ -350,8 +357,8 @@ impl SenderStreams {
             .any(|(old_sender, continued)| continued.contains(&first_value) && may_replace(*old_sender))
     }
 
-    /// Returns, for each stream of the series whose total took many exports to build up, the range of values
-    /// that would continue that total.
+    /// Returns, for each stream of the series whose total took many exports to build up, its sender and the
+    /// range of values that would continue that total.
     fn old_totals(&self, series: SeriesId) -> Vec<(SenderId, RangeInclusive<Quantity>)> {
         let continued = |(key, stream): (&StreamKey, &Stream)| {
             let StreamValue::Counter(counter) = &stream.value else { return None };
@@ -427,8 +434,8 @@ impl SenderStreams {
             && closing.losses.is_complete(&entry.key, closing.has_quota)
     }
 
-    /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
-    /// streams per source that still had a value.
+    /// Removes the streams that are no longer needed, and then more until the quota is met. Returns, for each
+    /// source, how many of the removed streams still had a value and so are a data loss.
     pub(crate) fn evict(
         &mut self,
         closing: &Closing<'_>,
@@ -444,10 +451,11 @@ impl SenderStreams {
             let is_optional = stream.is_dormant || stream.may_be_slow_level(closing);
             stream.is_live(closing) || stream.is_unreachable || !is_optional
         });
-        let usage = self
-            .streams
-            .iter()
-            .map(|(key, stream)| (*key, UnixNanos::from_millis(stream.newest), stream.bucket_count()));
+        let usage = self.streams.iter().map(|(key, stream)| quota::StreamUsage {
+            key: *key,
+            newest: UnixNanos::from_millis(stream.newest),
+            buckets: stream.bucket_count(),
+        });
         for key in quota::surplus(usage.collect(), index, self.limit) {
             let is_live = self.streams.remove(&key).is_some_and(|stream| stream.is_live(closing));
             if is_live && let Some(entry) = index.entry(key.series) {
@@ -455,7 +463,7 @@ impl SenderStreams {
             }
             // An evicted total must not be counted from zero if it returns. Deltas have no total.
             if key.start != StreamKey::DELTA_START {
-                index.forget_stream(key.series, key.start);
+                index.record_evicted_start(key.series, key.start);
                 self.exports.record_evicted_counter(key.sender);
             }
         }
@@ -479,9 +487,10 @@ impl SenderStreams {
                 buckets += stream.bucket_count();
             } else if stream.has_total() {
                 // If this counter returns, it must not be taken for a new one and counted from zero.
-                index.forget_stream(key.series, key.start);
+                index.record_evicted_start(key.series, key.start);
                 self.exports.record_evicted_counter(key.sender);
             }
+            // An unneeded level stays as dormant while a failed scrape may still explain its silence.
             stream.is_dormant =
                 !is_needed && stream.awaits_scrape && matches!(stream.value, StreamValue::Level(_));
             is_needed || stream.is_dormant

@@ -17,30 +17,37 @@ pub(crate) const fn fits(streams: usize, buckets: usize, limit: usize) -> bool {
     streams <= limit && buckets <= limit.saturating_mul(BUCKETS_PER_STREAM)
 }
 
-/// Returns the streams to evict, given the time of each one's newest sample and its number of buckets.
+/// What decides whether a stream is evicted.
+pub(crate) struct StreamUsage {
+    pub(crate) key: StreamKey,
+    /// The time of the stream's newest sample.
+    pub(crate) newest: UnixNanos,
+    /// The number of histogram buckets that the stream stores.
+    pub(crate) buckets: usize,
+}
+
+/// Returns the streams to evict, so that the others fit into a quota of `limit` streams.
 ///
 /// Within a source, the streams that have been idle longest go first. Sources are interleaved, so that each keeps a
 /// similar amount of memory.
-pub(crate) fn surplus(
-    mut streams: Vec<(StreamKey, UnixNanos, usize)>,
-    index: &SeriesIndex,
-    limit: usize,
-) -> Vec<StreamKey> {
+pub(crate) fn surplus(mut streams: Vec<StreamUsage>, index: &SeriesIndex, limit: usize) -> Vec<StreamKey> {
     // Compare series by key, because their IDs depend on arrival order.
     let name = |key: &StreamKey| index.entry(key.series).map(|entry| (&*entry.key, entry.kind));
     let source = |key: &StreamKey| index.entry(key.series).map(|entry| &entry.key.source);
+    let tie_breaker = |key: &StreamKey| (name(key), key.sender);
     // Sort by source, and within a source from the newest stream to the oldest.
-    streams.sort_unstable_by(|(key, time, _), (other, other_time, _)| {
-        let by_source = source(key).cmp(&source(other));
-        let newest_first = (other_time, other.start).cmp(&(time, key.start));
-        by_source.then(newest_first).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
+    streams.sort_unstable_by(|one, other| {
+        let by_source = source(&one.key).cmp(&source(&other.key));
+        let newest_first = (other.newest, other.key.start).cmp(&(one.newest, one.key.start));
+        by_source.then(newest_first).then_with(|| tie_breaker(&other.key).cmp(&tie_breaker(&one.key)))
     });
 
     // Rank each stream by the memory that it and its source's newer streams use.
     let mut ranked: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
-    for of_source in streams.chunk_by(|(key, ..), (next, ..)| source(key) == source(next)) {
+    for of_source in streams.chunk_by(|one, next| source(&one.key) == source(&next.key)) {
         let mut used_by_source = 0;
-        for (key, _, buckets) in of_source {
+        for StreamUsage { key, buckets, .. } in of_source {
+            // Memory is measured in buckets, and each stream uses up at least its own allowance.
             used_by_source += BUCKETS_PER_STREAM.max(*buckets);
             ranked.push((used_by_source, *key, *buckets));
         }

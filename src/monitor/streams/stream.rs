@@ -152,7 +152,7 @@ impl Stream {
                 let gap = time.since(self.newest);
                 longest = longest.max(gap);
                 // A sample can be early only against a real interval, not an outage or a gap with lost
-                // exports.
+                // exports. It must be early even against the shortest recent gap.
                 self.is_early = match self.gaps.iter().min() {
                     Some(interval) if interval <= lookback && !self.gaps.may_be_lost_exports(gap) => {
                         Some(gap.times(20) < interval.times(19)) // More than 5% before it was due.
@@ -175,9 +175,11 @@ impl Stream {
 
         // A value can also just expire, because a restarted Prometheus writes no markers for its earlier series.
         let is_live = self.is_live(window.closing);
-        let is_scrape_failing =
-            (ends_now || (self.awaits_scrape && !is_live)) && self.has_recent_failed_scrape(window);
+        let has_lost_value = ends_now || (self.awaits_scrape && !is_live);
+        let is_scrape_failing = has_lost_value && self.has_recent_failed_scrape(window);
         self.is_unreachable = is_scrape_failing || self.awaits_slow_export(window.closing);
+
+        // Remember whether a failed scrape in a later window could still explain this stream's silence.
         self.awaits_scrape = if is_live {
             window.is_scraped
         } else {

@@ -69,6 +69,7 @@ impl TurnoverFinder {
         // A series that has been silent since another of its metric began may have been replaced. Most windows
         // have no new series, and so skip this search.
         let candidates = if self.new.is_empty() { &[] } else { self.certain.as_slice() };
+        // For each metric, the earliest time since which one of those series has been silent.
         let mut silent_since = BTreeMap::new();
         for &(series, newest) in candidates {
             let last_export_end = newest.plus(spread);
@@ -95,6 +96,8 @@ impl TurnoverFinder {
     /// measure the same thing, such as a queue, so their sum is not certain.
     fn gauges_of_several_releases(&self, index: &SeriesIndex) -> Vec<(SeriesId, Turnover)> {
         let is_release = |name: &String| RELEASE_ATTRIBUTES.contains(&name.as_str());
+        // Group the gauges by their identity without the release attributes. Each group maps a resource,
+        // which includes the release, to its series.
         let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (series, _) in &self.certain {
             let Some(entry) = index.entry(*series) else { continue };

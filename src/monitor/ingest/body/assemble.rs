@@ -193,6 +193,8 @@ impl<'a> BatchAssembler<'a> {
         self.has_invalid_attribute |= !self.was_valid_utf8(key) || !self.was_valid_utf8(text);
         // An OpenTelemetry SDK sets such an attribute once it reaches its cardinality limit.
         self.batch.may_have_overflow |= OVERFLOW_ATTRIBUTES.contains(&key);
+
+        // All values are encoded into one buffer, and each attribute stores its range in it.
         let start = self.values.len();
 
         match value {
@@ -269,8 +271,8 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Adds one series of a classic histogram, whose role must have been set with [`Self::set_context`].
-    pub(crate) fn add_histogram_part(&mut self, head: PointHeader, value: f64) {
-        self.add_point(MetricKind::Histogram, head, || Ok(SampleValue::Level(to_quantity(value)?)));
+    pub(crate) fn add_histogram_part(&mut self, header: PointHeader, value: f64) {
+        self.add_point(MetricKind::Histogram, header, || Ok(SampleValue::Level(to_quantity(value)?)));
     }
 
     /// Records whether metadata declares a metric as a counter.
@@ -313,7 +315,7 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Counts refused points of the current metric. If `is_not_finite`, the point's only fault is its value,
-    /// and the loss affects just the series in `self.identity`.
+    /// and the loss affects just its series. The caller must then have encoded that into `self.identity`.
     fn record_refusal(&mut self, reason: RefusalReason, points: u64, is_not_finite: bool) {
         let text = || {
             let metric: String =
@@ -329,8 +331,8 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Adds a gauge or sum point.
-    pub(crate) fn add_number(&mut self, shape: MetricShape, head: PointHeader, value: Option<PointValue>) {
-        self.add_point(shape.kind, head, || {
+    pub(crate) fn add_number(&mut self, shape: MetricShape, header: PointHeader, value: Option<PointValue>) {
+        self.add_point(shape.kind, header, || {
             let value = match value.ok_or(RefusalReason::NoValue)? {
                 PointValue::Integer(number) => Quantity::from_i64(number),
                 PointValue::Double(number) => to_quantity(number)?,
@@ -355,7 +357,7 @@ impl<'a> BatchAssembler<'a> {
 
     /// Adds an explicit or exponential histogram point, or counts it as refused. Bucket bounds from an
     /// earlier `set_bounds` call are stored with an accepted point, for diagnostics.
-    pub(crate) fn add_histogram(&mut self, shape: MetricShape, head: PointHeader, histogram: Histogram) {
+    pub(crate) fn add_histogram(&mut self, shape: MetricShape, header: PointHeader, histogram: Histogram) {
         let measure = || {
             let temporality = shape.temporality.ok_or(RefusalReason::NoTemporality)?;
             let Histogram { count, sum, min, max, buckets } = histogram;
@@ -363,7 +365,8 @@ impl<'a> BatchAssembler<'a> {
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
             Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution_amount(count, sum)? }))
         };
-        let added = self.try_add_point(shape.kind, head, measure, PointPart::First);
+        let added = self.try_add_point(shape.kind, header, measure, PointPart::First);
+        // Take the bounds even if the point is refused, so that they cannot apply to the next one.
         let bounds = self.bounds.take();
         if let Err(reason) = added {
             self.refuse(reason, 1);
@@ -375,7 +378,7 @@ impl<'a> BatchAssembler<'a> {
 
     /// Adds a summary point as a distribution without buckets, plus one gauge per quantile. Quantiles from
     /// several processes cannot be merged, and storing them as gauges prevents that.
-    pub(crate) fn add_summary(&mut self, head: PointHeader, count: u64, sum: f64, quantiles: &[Quantile]) {
+    pub(crate) fn add_summary(&mut self, header: PointHeader, count: u64, sum: f64, quantiles: &[Quantile]) {
         if quantiles.len() > MAX_QUANTILES {
             return self.refuse(RefusalReason::TooManyPoints, 1);
         }
@@ -390,7 +393,7 @@ impl<'a> BatchAssembler<'a> {
         };
         // A summary is accepted or refused as a whole.
         let savepoint = self.batch.savepoint();
-        let added = self.try_add_summary(head, levels, || {
+        let added = self.try_add_summary(header, levels, || {
             Ok(SampleValue::Growth(Temporality::Cumulative, distribution_amount(count, Some(sum))?))
         });
         if let Err(reason) = added {
@@ -421,11 +424,12 @@ impl<'a> BatchAssembler<'a> {
     fn add_point(
         &mut self,
         kind: MetricKind,
-        head: PointHeader,
+        header: PointHeader,
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) {
-        if let Err(reason) = self.try_add_point(kind, head, measure, PointPart::First) {
+        if let Err(reason) = self.try_add_point(kind, header, measure, PointPart::First) {
             // A value that is not finite affects only its own series, if that is valid.
+            // `encode_identity` stores the series for `record_refusal`.
             let is_not_finite = reason == RefusalReason::NotFinite && self.encode_identity().is_ok();
             self.record_refusal(reason, 1, is_not_finite);
         }
@@ -436,22 +440,22 @@ impl<'a> BatchAssembler<'a> {
     fn try_add_point(
         &mut self,
         kind: MetricKind,
-        head: PointHeader,
+        header: PointHeader,
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
         part: PointPart,
     ) -> Result<(), RefusalReason> {
         if self.batch.is_full() {
             return Err(RefusalReason::TooManyPoints);
         }
-        if head.time == 0 {
+        if header.time == 0 {
             return Err(RefusalReason::NoTime);
         }
-        if head.start > head.time {
+        if header.start > header.time {
             return Err(RefusalReason::StartAfterTime);
         }
-        let start = UnixNanos::new(head.start);
-        let time = UnixNanos::new(head.time);
-        let ended = head.flags & NO_RECORDED_VALUE_FLAG != 0;
+        let start = UnixNanos::new(header.start);
+        let time = UnixNanos::new(header.time);
+        let ended = header.flags & NO_RECORDED_VALUE_FLAG != 0;
         let measure = if ended { SampleValue::Ended } else { measure()? };
         self.encode_identity()?;
         let continues = part == PointPart::Continuation;

@@ -131,7 +131,6 @@ impl<'a> FieldReader<'a> {
 
     /// Reads the next field. Returns `None` at the end of the message.
     // Without inlining, the field is returned through memory, which costs more than parsing it.
-    /// Reads the next field. Returns `None` at the end of the message.
     #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, ProtobufError> {
         if self.0.is_empty() {

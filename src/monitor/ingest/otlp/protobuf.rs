@@ -193,20 +193,20 @@ fn read_number<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let mut head = PointHeader::default();
+    let mut header = PointHeader::default();
     let mut value = None;
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.as_fixed64()?,
-            3 => head.time = field.as_fixed64()?,
+            2 => header.start = field.as_fixed64()?,
+            3 => header.time = field.as_fixed64()?,
             4 => value = Some(PointValue::Double(field.as_double()?)),
             6 => value = Some(PointValue::Integer(field.as_fixed64()?.cast_signed())),
             7 => read_attribute(field.as_message()?, into)?,
-            8 => head.flags = field.as_varint()?,
+            8 => header.flags = field.as_varint()?,
             _ => {}
         }
     }
-    into.add_number(shape, head, value);
+    into.add_number(shape, header, value);
     Ok(())
 }
 
@@ -217,7 +217,7 @@ fn read_histogram<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let mut head = PointHeader::default();
+    let mut header = PointHeader::default();
     let mut count = 0;
     let mut sum = None;
     let mut min = None;
@@ -226,14 +226,14 @@ fn read_histogram<'a>(
     let mut bounds = Vec::new();
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.as_fixed64()?,
-            3 => head.time = field.as_fixed64()?,
+            2 => header.start = field.as_fixed64()?,
+            3 => header.time = field.as_fixed64()?,
             4 => count = field.as_fixed64()?,
             5 => sum = Some(field.as_double()?),
             6 => counts.extend(field.iter_fixed64_values()?),
             7 => bounds.extend(field.iter_fixed64_values()?.map(f64::from_bits)),
             9 => read_attribute(field.as_message()?, into)?,
-            10 => head.flags = field.as_varint()?,
+            10 => header.flags = field.as_varint()?,
             11 => min = read_min_or_max(field),
             12 => max = read_min_or_max(field),
             _ => {}
@@ -241,7 +241,7 @@ fn read_histogram<'a>(
     }
     let buckets = Buckets::from_explicit_bounds(&bounds, &counts);
     into.set_bounds(&bounds);
-    into.add_histogram(shape, head, Histogram { count, sum, min, max, buckets });
+    into.add_histogram(shape, header, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
 
@@ -252,7 +252,7 @@ fn read_exponential_histogram<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let mut head = PointHeader::default();
+    let mut header = PointHeader::default();
     let mut count = 0;
     let mut sum = None;
     let mut min = None;
@@ -264,15 +264,15 @@ fn read_exponential_histogram<'a>(
     while let Some(field) = point.next()? {
         match field.number {
             1 => read_attribute(field.as_message()?, into)?,
-            2 => head.start = field.as_fixed64()?,
-            3 => head.time = field.as_fixed64()?,
+            2 => header.start = field.as_fixed64()?,
+            3 => header.time = field.as_fixed64()?,
             4 => count = field.as_fixed64()?,
             5 => sum = Some(field.as_double()?),
             6 => scale = decode_zigzag(field.as_varint()?),
             7 => zero_count = field.as_fixed64()?,
             8 => positive.read(field.as_message()?)?,
             9 => negative.read(field.as_message()?)?,
-            10 => head.flags = field.as_varint()?,
+            10 => header.flags = field.as_varint()?,
             12 => min = read_min_or_max(field),
             13 => max = read_min_or_max(field),
             _ => {}
@@ -284,7 +284,7 @@ fn read_exponential_histogram<'a>(
         negative.offset_and_counts(),
         positive.offset_and_counts(),
     );
-    into.add_histogram(shape, head, Histogram { count, sum, min, max, buckets });
+    into.add_histogram(shape, header, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
 
@@ -326,24 +326,24 @@ const fn decode_zigzag(number: u64) -> i64 {
 fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     into.begin_attributes();
     // Absent numbers, including the sum, mean zero, because protobuf omits default values.
-    let mut head = PointHeader::default();
+    let mut header = PointHeader::default();
     let mut count = 0;
     let mut sum = 0.0;
     let mut quantiles = Vec::new();
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.as_fixed64()?,
-            3 => head.time = field.as_fixed64()?,
+            2 => header.start = field.as_fixed64()?,
+            3 => header.time = field.as_fixed64()?,
             4 => count = field.as_fixed64()?,
             5 => sum = field.as_double()?,
             // One quantile beyond the limit is enough to refuse the point later.
             6 if quantiles.len() <= MAX_QUANTILES => quantiles.push(read_quantile(field.as_message()?)?),
             7 => read_attribute(field.as_message()?, into)?,
-            8 => head.flags = field.as_varint()?,
+            8 => header.flags = field.as_varint()?,
             _ => {}
         }
     }
-    into.add_summary(head, count, sum, &quantiles);
+    into.add_summary(header, count, sum, &quantiles);
     Ok(())
 }
 

@@ -82,10 +82,10 @@ fn rewrite_request(
 fn rewrite_metric(metric: &mut Metric, map: &dyn Fn(u64) -> u64, rename: &Renamer<'_>) {
     metric.name = (rename.metric)(&metric.name);
     let shift = |start: &mut u64, time: &mut u64| {
-        for point in [start, time] {
+        for nanos in [start, time] {
             // Zero means that the time is unknown.
-            if *point != 0 {
-                *point = map(*point);
+            if *nanos != 0 {
+                *nanos = map(*nanos);
             }
         }
     };

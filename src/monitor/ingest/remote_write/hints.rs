@@ -135,10 +135,11 @@ impl TypeHints {
     }
 
     /// Returns `Some(true)` if policies read this job's metric only as a counter, and `Some(false)` if only
-    /// as a gauge. Returns `None` if they read it both ways or not at all, and may do so if the name gives
-    /// the same answer.
+    /// as a gauge. Returns `None` if they read it both ways or not at all. It may also return `None` if they
+    /// read it as its name suggests, because such redundant hints are dropped.
     pub(super) fn is_read_as_counter(&self, job: Option<&str>, name: &str) -> Option<bool> {
         let readers = self.numbers.get(name)?;
+        // Both the selectors without a source and those that name this job apply.
         let any = readers.any_source;
         let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
         let as_named = any.as_named || own.as_named;

@@ -124,7 +124,8 @@ fn parse_short_label(fields: &[u8]) -> Option<(usize, usize)> {
     (usize::from(*value_length) == value.len()).then_some((name_end, end))
 }
 
-/// Reads a label's name and value. Returns `None` if either is not UTF-8.
+/// Reads a label's name and value. Returns `None` if either is not UTF-8. `byte` is the label's offset in the
+/// body, for errors.
 fn read_label<'a>(
     mut label: PositionedMessage<'a>,
     byte: usize,

@@ -42,7 +42,9 @@ impl MonitorTask {
                 log.replay(Replay { empty_monitor, started_at, reported_until, types, hints }).await
             {
                 self.monitor = replayed.monitor;
-                if reported_until.is_some_and(|until| started_at.since(until) > *self.lookback.borrow()) {
+                // The monitor's lookback is the setting `longest_hold`.
+                let downtime = reported_until.map(|until| started_at.since(until));
+                if downtime.is_some_and(|downtime| downtime > *self.lookback.borrow()) {
                     tracing::warn!(
                         target: LOG_TARGET,
                         "this replica was down for longer than `longest_hold`; it may not count the first \

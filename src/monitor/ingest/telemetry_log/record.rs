@@ -71,12 +71,12 @@ pub(super) enum Unreadable {
 impl Record {
     /// Writes the length, a checksum, the record and its `body`, and returns their total size in bytes.
     pub(super) fn write(&self, body: &[u8], file: &mut impl Write) -> io::Result<u64> {
-        let head = borsh::to_vec(self)?;
-        let length = u32::try_from(head.len() + body.len()).map_err(io::Error::other)?;
+        let encoded = borsh::to_vec(self)?;
+        let length = u32::try_from(encoded.len() + body.len()).map_err(io::Error::other)?;
         let mut checksum = Crc::new();
-        checksum.update(&head);
+        checksum.update(&encoded);
         checksum.update(body);
-        for part in [&length.to_le_bytes()[..], &checksum.sum().to_le_bytes(), &head, body] {
+        for part in [&length.to_le_bytes()[..], &checksum.sum().to_le_bytes(), &encoded, body] {
             file.write_all(part)?;
         }
         let prefix_bytes = 8; // The length and the checksum.

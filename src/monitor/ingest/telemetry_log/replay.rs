@@ -149,7 +149,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Decodes a logged request again, and adds its points to the replayed monitor.
+    /// Decodes a logged request again, and adds its points to the replayed monitor. `at` is when it arrived.
     fn ingest(&self, request: LoggedRequest, body: &[u8], at: UnixMillis, replayed: &mut Replayed) {
         let tenant = request.tenant.map(|sources| AllowedSources(Arc::new(BTreeSet::from_iter(sources))));
         let context = DecodeContext {
@@ -167,6 +167,7 @@ impl Replay {
             return replayed.monitor.record_overload(at, at);
         };
         self.types.record_declared_types(tenant.as_ref(), &batch.metric_types);
+        // As on the request's first arrival, each source in its token gets a partition of its own.
         for source in tenant.iter().flat_map(|AllowedSources(sources)| sources.iter()) {
             if replayed.monitor.reserve_partition(source) {
                 replayed.tenants.insert(source.clone());
@@ -181,7 +182,8 @@ impl Replayed {
     /// Closes the window that ends at `until`, with the losses that its report declared. `is_any_lossy` means
     /// that any source may have lost samples.
     fn close(&mut self, until: UnixMillis, lossy_sources: &[SourceId], is_any_lossy: bool) {
-        let last_moment = until.minus(Millis::new(1));
+        let last_moment = until.minus(Millis::new(1)); // `until` itself belongs to the next window.
+        // The log does not store the cause of a loss, so each is replayed as an overload.
         for source in lossy_sources {
             self.monitor.record_loss(source, LossCause::Overloaded, last_moment, last_moment);
         }

@@ -28,6 +28,7 @@ pub(super) fn duplicate_rates(
         let stream = parts[successor].stream;
         let Some((at, predecessor)) = nearest_ended(&ended, start, stream.first) else { continue };
         ended.remove(&(at, predecessor));
+        // An expired predecessor has no part, and only a carried one still has a rate that could count twice.
         if let Some(old) = parts.get(predecessor).filter(|old| old.freshness == Freshness::Carried) {
             let duplicate = if is_warming_up(&parts[successor], old) { successor } else { predecessor };
             duplicates.insert(duplicate);
