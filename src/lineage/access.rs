@@ -81,6 +81,7 @@ impl<'a> DatasetAccess<'a> {
         Some(Self {
             awaits_sql: is_write_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
+            // The spelling is part of a race's ID. The least one does not depend on the order of the events.
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
             from: run.first_observed_at()?,
             to: run.end_time().unwrap_or(OPEN_ACCESS_END_TIME),
@@ -104,6 +105,7 @@ impl<'a> DatasetAccess<'a> {
     /// one change: a read followed by an update or overwrite, or a delete followed by an insert.
     fn combine_with_later(&self, later: &Self) -> Option<UpstreamAccess<'a>> {
         let (how, rows) = later.effect.write.clone()?;
+        // No lock or transaction spans two tasks.
         let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };
         match (self.write_kind(), how) {
             // This access only reads, and the later one writes over what it read.
@@ -128,6 +130,7 @@ fn combine_effect(
     outputs: &[&DatasetMention],
     uses_rules_3: bool,
 ) -> TableEffect {
+    // `WriteKind` sorts from unknown to the most destructive, so this takes the worst known kind.
     let declared_write = outputs.iter().filter_map(|output| output.write).max();
     let all_rows = RowSet::default;
     // SQL is more precise than the events, unless it misses a write that they declare.

@@ -79,7 +79,7 @@ fn pick_task_to_explain(
     stuck_in_pool.min_by_key(|task| {
         let is_sensor = nodes[*task].sensor.is_some();
         let is_awaited = stuck.iter().any(|waiter| nodes[*waiter].waits_for.contains(task));
-        (is_sensor, !is_awaited)
+        (is_sensor, !is_awaited) // `false` sorts first.
     })
 }
 
@@ -100,7 +100,7 @@ fn build_wait_graph<'a>(
                 nodes.push(node(claim, Some(*sensor)));
             }
         }
-        let holders = first_holder..nodes.len();
+        let holders = first_holder..nodes.len(); // The nodes of the sensors that hold this pool's slots.
         // A task that needs more slots than the pool has is not waiting for another task.
         let fitting = pool.waiting.iter().filter(|claim| claim.slots <= pool.slots);
         nodes.extend(
@@ -187,6 +187,7 @@ fn build_hazard(
     };
     let pool = Dataset { namespace: snapshot.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
+    // Walk depth first through the stuck tasks. Their waits form cycles, so `shown` prevents repeats.
     let mut next = vec![first];
     let mut shown = BTreeSet::new();
     while let Some(index) = next.pop()
@@ -279,7 +280,7 @@ impl<'a> FailedSensors<'a> {
         let failed_just_before =
             |job| self.0.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
         let held_a_needed_slot = |sensor: &&LineageRun| {
-            // A shorter wait could be clock skew.
+            // The sensor blocks the task only once both are present. A shorter wait could be clock skew.
             let has_held_for_long =
                 sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start);
             has_held_for_long && sensor.facts.pool == task.facts.pool

@@ -135,6 +135,7 @@ fn decode_each_event<T>(
     let json = Json::parse(text).map_err(|error| BadBody::NotJson(error.line(), error.column()))?;
     let events =
         if json.is_list() { json.list_items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
+    // The limit is only for bodies that grow in decoding, so a large body may keep its own size.
     let mut bytes_left = MAX_DECODED_BYTES.max(body.len());
     let mut decoded = Vec::new();
     for json in events {
@@ -195,6 +196,7 @@ fn salvage_mentions(fields: EventFields<'_>, version: RulesVersion) -> Option<Ve
             by_dataset.extend(mentions.into_iter().map(|mention| (mention.dataset.clone(), mention)));
         }
     }
+    // A valid event has at most one full list of inputs and one of outputs.
     if by_dataset.len() > 2 * MAX_LIST_LENGTH {
         return None;
     }
@@ -217,16 +219,16 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
         return Some(LineageEvent::unreadable_request_placeholder());
     };
 
-    let mention_of =
+    let resource_or_pool_mention =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
+    // A snapshot of an engine's pools has the form of a run event, but describes no run.
     let pools = facets.field("quorate_pools").field("pools").list_items(MAX_LIST_LENGTH).unwrap_or_default();
     let is_pool_snapshot = !pools.is_empty();
     let run_id = if is_pool_snapshot { None } else { decode_name(id, "").ok() };
     let Some(id) = run_id else {
         // There is no run to exclude, so the placeholder keeps only the affected names.
-        mentions.extend(
-            pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(mention_of),
-        );
+        let names = pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]);
+        mentions.extend(names.filter_map(resource_or_pool_mention));
         return (!mentions.is_empty()).then(|| LineageEvent::placeholder_for_datasets(mentions));
     };
 
@@ -251,6 +253,7 @@ fn salvage_content(
     }
     // The placeholder needs to show only whether the run has ended.
     let phase = if ["COMPLETE", "FAIL", "ABORT"].contains(&kind) { RunPhase::Fail } else { RunPhase::Other };
+    // The SQL is not parsed. An empty script records only that the event had some.
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
     let facts = RunMetadata { mentions, script, ..decode_task_graph_facets(facets).unwrap_or_default() };
     placeholder_content(phase, facts)
@@ -481,6 +484,7 @@ fn decode_airflow_facet(airflow: Json<'_>, facts: &mut RunMetadata) {
         "external_task_group_id",
     ]);
     let [attempt, map_index, own_pool] = instance.fields(["try_number", "map_index", "pool"]);
+    // The task instance's pool takes precedence over the one in the task's definition.
     facts.pool = decode_name(own_pool, "a pool").or_else(|_| decode_name(pool, "a pool")).ok();
     // A sensor waits for the tasks or the task group that it names, or else for the whole workflow.
     let awaits = decode_name(dag, "a workflow").map(|dag| {
@@ -526,12 +530,15 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 /// Decodes one input or output of an OpenLineage event. If it is a partition of a directory, and a `symlinks`
 /// facet links that directory to a table, two entries are returned: one for the table and one for the
 /// directory.
+///
+/// `write` is `None` for an input. For an output, it is the kind of write, unless a facet states another.
 fn decode_dataset_mentions(
     json: Json<'_>,
     write: Option<WriteKind>,
     phase: RunPhase,
     rules: RulesVersion,
 ) -> Result<Vec<DatasetMention>, BadEvent> {
+    // Besides its common facets, a data set has some that apply only to inputs or only to outputs.
     let (side_facets_key, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
     let [namespace, table, facets, side_facets] =
@@ -633,13 +640,13 @@ fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
     let claims =
         |json| decode_list(json, POOL_JOBS_LABEL)?.into_iter().map(claim).collect::<Result<Vec<_>, _>>();
     let mut pools = Vec::new();
-    let mut claimed = 0;
+    let mut jobs_in_pools = 0;
     for pool in decode_list(json, "pools")? {
         let [pool, slots, running, waiting] = pool.fields(["name", "slots", "running", "waiting"]);
         let running = claims(running)?;
         let waiting = claims(waiting)?;
-        claimed += running.len() + waiting.len();
-        if claimed > MAX_LIST_LENGTH {
+        jobs_in_pools += running.len() + waiting.len();
+        if jobs_in_pools > MAX_LIST_LENGTH {
             return Err(BadEvent::List(POOL_JOBS_LABEL));
         }
         // Airflow writes -1 for a pool without a limit.

@@ -177,6 +177,7 @@ impl EventInbox {
             // dbt may send even its own START at its end, so the event that explains this one is still to come.
             event.exclusion = event.exclusion.max(ExclusionReason::Late);
         } else {
+            // Remember since when this run is known to be in progress, which explains its later old events.
             let start = run_starts.entry(event.run.key).or_insert(earliest_start(event));
             *start = event.timestamp().min(*start);
         }
@@ -201,7 +202,9 @@ impl EventInbox {
     /// of late events stay until their run's end arrives.
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
         // A burst continues while late events keep arriving, up to a time limit.
-        self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_WAIT_FOR_END_EVENT);
+        self.bursts.retain(|_, (first_arrival, last_arrival)| {
+            *last_arrival >= time && time.since(*first_arrival) < MAX_WAIT_FOR_END_EVENT
+        });
         self.accept_delayed_events();
         let ends = self
             .events

@@ -29,8 +29,8 @@ impl DatasetLinks {
     pub(crate) fn add(&mut self, mentions: &[DatasetMention], at: UnixMillis) {
         for (dataset, link) in symlink_pairs(mentions) {
             let pair = (dataset.clone(), link.clone());
-            if let Some(last) = self.0.get_mut(&pair) {
-                *last = at.max(*last);
+            if let Some(last_reported) = self.0.get_mut(&pair) {
+                *last_reported = at.max(*last_reported);
             } else if self.0.len() < 2 * MAX_RETAINED_ITEMS {
                 self.0.insert(pair, at);
             }

@@ -275,15 +275,13 @@ impl Tracker {
             self.apply_sql_statements(since, &mut window);
         }
 
-        let mut measured = LineageMeasurement {
-            is_partial: self.check_window_incomplete(since),
-            ..LineageMeasurement::default()
-        };
+        let is_partial = self.resolve_missed_events(since);
+        let mut measured = LineageMeasurement { is_partial, ..LineageMeasurement::default() };
         if !self.has_events {
             return measured;
         }
         if self.uses_rules_3() {
-            // This must follow `check_window_incomplete`, which may exclude runs.
+            // This must follow `resolve_missed_events`, which may exclude runs.
             window.unknown.extend(self.uncertainty_check(&window.updated_runs).uncertain_datasets());
         }
 
@@ -293,6 +291,7 @@ impl Tracker {
         self.count_lock_hazards(&mut window, &mut measured);
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
 
+        // Evicting an open run makes its data sets unknown, so this comes before the gauges are built.
         let (open_runs, dropped_runs) = self.evict(&mut window);
         self.copy_gauges_to_aliases(&mut window);
         let left_out = self.add_gauges(&window, &mut measured.gauges);
@@ -376,6 +375,7 @@ impl Tracker {
                     self.pools.insert(event.run.namespace.clone(), event);
                 }
             }
+            // A gap that is processed late must still make this window incomplete.
             EventContent::Gap => self.record_missed_events(at.max(window.since)),
         }
     }
@@ -402,9 +402,10 @@ impl Tracker {
         }
     }
 
-    /// Returns whether this window's gauges are incomplete because events were missed. Also expires open runs
-    /// that have been silent for too long since the loss (LIVE-4).
-    fn check_window_incomplete(&mut self, since: UnixMillis) -> bool {
+    /// Discards the state that missed events have made unreliable, and returns whether the gauges of the
+    /// window that starts at `since` are still incomplete. An open run that stays silent for too long after
+    /// the loss expires (LIVE-4).
+    fn resolve_missed_events(&mut self, since: UnixMillis) -> bool {
         let Some(missed_at) = self.missed_at else { return false };
         let now = self.now;
         // Events of this window, which starts at `since`, may be among the missed ones.
@@ -518,6 +519,7 @@ impl Tracker {
             }
         }
 
+        // Names beyond the series limit stay known, so that they keep their rank, as far as memory allows.
         let mut budget = RetentionBudget::default();
         self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
         names_by_subject.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
@@ -548,6 +550,7 @@ impl Tracker {
     ) {
         let (subject, dataset) = key;
         let (attribute, names) = subject.attribute_and_metric_names();
+        // The counts are in the order of the metric names.
         let counts = names.iter().copied().zip(window.values.get(key).copied().unwrap_or_default());
         let is_unknown = window.unknown.contains(dataset);
         // Rules 2 have no gauge for unknown data sets.

@@ -296,9 +296,11 @@ fn find_ambiguous_runs<'a>(
 impl<'a> HappensBeforeChecker<'a> {
     /// Updates the held locks and the vector clocks for one step, and records the hazards that it completes.
     fn process_step(&mut self, step: ProgramStep<'a>) {
-        let (index, clock) = self.clocks.clock_entry(step.run);
+        let (own_component, clock) = self.clocks.clock_entry(step.run);
         let held = self.held.entry(step.run).or_default();
-        let clocked = ClockedStep { step, held: held.clone(), tick: clock.0[*index] };
+        // This has the locks that the run held before the step.
+        let clocked = ClockedStep { step, held: held.clone(), tick: clock.0[*own_component] };
+        // A lock can be re-entrant, so this finds the run's latest acquire of it.
         let held_position = held.iter().rposition(|lock| lock.resource == step.resource);
         match step.operation {
             StepOperation::Acquire => {
@@ -317,6 +319,7 @@ impl<'a> HappensBeforeChecker<'a> {
                 if let Some(held_position) = held_position {
                     held.remove(held_position);
                 }
+                // The lock's next holder inherits this clock. The run's later steps are not ordered by it.
                 let clock = self.clocks.copy_and_increment_clock(step.run);
                 self.clocks.locks.entry(step.resource).or_default().join(&clock);
             }
@@ -324,11 +327,13 @@ impl<'a> HappensBeforeChecker<'a> {
         }
     }
 
-    /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3).
+    /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3), and stores it in its
+    /// resource's history.
     fn check_access(&mut self, clocked: ClockedStep<'a>) {
         let ProgramStep { run, resource, operation, .. } = clocked.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
         let writes = operation == StepOperation::Write;
+        // This access replaces the run's own earlier read, with which it cannot race.
         let own_read = history.reads.remove(&run);
         if writes && let Some(read) = &own_read {
             self.check_atomicity(read, &history, &clocked);
@@ -383,6 +388,7 @@ impl<'a> HappensBeforeChecker<'a> {
         let earlier_run = self.runs.get(&earlier.run);
         let later_run = self.runs.get(&later.run);
         let later_start = later_run.and_then(LineageRun::first_observed_at);
+        // The earlier step's run started the later one as a child, after that step.
         let was_forked_afterwards = later_run.is_some_and(|run| run.facts.parent == Some(earlier.run))
             && later_start.is_some_and(|start| start >= earlier.event.timestamp());
         if was_forked_afterwards {
@@ -392,6 +398,7 @@ impl<'a> HappensBeforeChecker<'a> {
         let Some(end) = earlier_run.end_time() else { return false };
         let ended_before_start =
             later_start.is_some_and(|start| end <= start && start <= later.event.timestamp());
+        // The earlier run is a child of the later one, and had ended by the later step.
         let was_joined = earlier_run.facts.parent == Some(later.run) && end <= later.event.timestamp();
         ended_before_start || was_joined
     }

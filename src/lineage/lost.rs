@@ -127,6 +127,7 @@ impl LossSummary {
             self.named.insert(format!("the data sets of {}", event.run));
         }
         self.named.extend(mentions.iter().map(|mention| mention.dataset.to_string()));
+        // The summary goes into a response, so it lists only the first few names.
         while self.named.len() > MAX_LISTED_DATASETS {
             self.named.pop_last();
             self.has_more = true;

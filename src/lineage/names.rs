@@ -143,6 +143,7 @@ fn with_default_port(host: &str, default_port: &str) -> String {
 /// Returns the canonical name for a namespace and a name as an event spells them. Rules 2 normalize only the
 /// address and quotes. Later rules also apply the naming conventions of each storage system.
 pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersion) -> CanonicalName {
+    // A trailing slash does not change which directory is meant, but the root consists of nothing else.
     let name = if name == "/" { name } else { name.strip_suffix('/').unwrap_or(name) };
     if version == RulesVersion::Two {
         let namespace = canonicalize_namespace_under_rules_2(namespace);
@@ -269,42 +270,72 @@ pub fn copy_gauges_to_alternate_names(
     gauges: &mut Vec<Gauge>,
     wanted: &BTreeSet<(Option<&str>, Option<&str>)>,
 ) {
-    let namespaces = gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
+    let namespaces = gauges.iter().filter_map(GaugeName::of).map(|own| own.namespace).collect();
     let spellings = index_by_canonical_name(wanted, namespaces);
 
     let mut copies = Vec::new();
     for gauge in gauges.iter() {
-        let Some((own_namespace, own_name)) = namespace_and_name(gauge) else { continue };
+        let Some(own) = GaugeName::of(gauge) else { continue };
         // A policy selects this gauge either by its name, or by its namespace alone.
-        let keys = [(own_namespace, Some(own_name.to_owned())), (own_namespace, None)];
-        let selected = keys.iter().filter_map(|key| spellings.get(key)).flatten();
-        let mut alternates: BTreeSet<_> = selected
-            .map(|(namespace, name)| (namespace.unwrap_or(own_namespace), name.unwrap_or(own_name)))
-            .collect();
-        alternates.remove(&(own_namespace, own_name));
-        copies.extend(alternates.into_iter().map(|(namespace, name)| Gauge {
-            attributes: vec![("dataset", name.to_owned()), ("namespace", namespace.to_owned())],
-            ..*gauge
-        }));
+        let by_name = CanonicalSelector { namespace: own.namespace, name: Some(own.name.to_owned()) };
+        let by_namespace = CanonicalSelector { namespace: own.namespace, name: None };
+        let matching = spellings.get(&by_name).into_iter().chain(spellings.get(&by_namespace)).flatten();
+
+        let mut alternates: BTreeSet<_> = matching.map(|spelling| spelling.complete_with(own)).collect();
+        alternates.remove(&own); // The gauge already exists under its canonical name.
+        for alternate in alternates {
+            copies.push(Gauge { attributes: alternate.to_attributes(), ..*gauge });
+        }
     }
     gauges.append(&mut copies);
 }
 
-/// The namespace and the name of a data set as a policy spells them. An absent part matches any data set.
-type Spelling<'a> = (Option<&'a str>, Option<&'a str>);
-
-/// Returns the namespace and the name of the data set that a gauge describes, if it describes one.
-fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
-    let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
-    Some((namespace, name))
+/// The name of a data set in a gauge's attributes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct GaugeName<'a> {
+    namespace: &'a str,
+    name: &'a str,
 }
 
-/// Groups the spellings that belong to one of the canonical `namespaces` by that namespace and by their canonical
-/// name, which is `None` for a spelling without a name.
+impl<'a> GaugeName<'a> {
+    /// Returns the name of the data set that a gauge describes, if it describes one.
+    fn of(gauge: &'a Gauge) -> Option<Self> {
+        let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
+        Some(Self { namespace, name })
+    }
+
+    fn to_attributes(self) -> Vec<(&'static str, String)> {
+        vec![("dataset", self.name.to_owned()), ("namespace", self.namespace.to_owned())]
+    }
+}
+
+/// A data set as a policy spells it. An absent part matches any data set.
+struct Spelling<'a> {
+    namespace: Option<&'a str>,
+    name: Option<&'a str>,
+}
+
+impl<'a> Spelling<'a> {
+    /// Returns this spelling, with each absent part taken from `own`.
+    fn complete_with(&self, own: GaugeName<'a>) -> GaugeName<'a> {
+        GaugeName { namespace: self.namespace.unwrap_or(own.namespace), name: self.name.unwrap_or(own.name) }
+    }
+}
+
+/// The data sets that a [`Spelling`] selects, in canonical form.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CanonicalSelector<'a> {
+    namespace: &'a str,
+    /// `None` selects every data set in the namespace.
+    name: Option<String>,
+}
+
+/// Groups the `wanted` spellings, each a namespace and a name, by what they select. Leaves out those that
+/// belong to none of the canonical `namespaces`.
 fn index_by_canonical_name<'a>(
-    wanted: &BTreeSet<Spelling<'a>>,
+    wanted: &BTreeSet<(Option<&'a str>, Option<&'a str>)>,
     namespaces: BTreeSet<&'a str>,
-) -> BTreeMap<(&'a str, Option<String>), Vec<Spelling<'a>>> {
+) -> BTreeMap<CanonicalSelector<'a>, Vec<Spelling<'a>>> {
     let mut spellings: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for canonical_namespace in namespaces {
         for &(namespace, name) in wanted {
@@ -314,7 +345,8 @@ fn index_by_canonical_name<'a>(
                 canonicalize_name(tried_namespace, name.unwrap_or_default(), RulesVersion::Three).dataset;
             if canonical.namespace == canonical_namespace {
                 let canonical_name = name.is_some().then_some(canonical.name);
-                spellings.entry((canonical_namespace, canonical_name)).or_default().push((namespace, name));
+                let selector = CanonicalSelector { namespace: canonical_namespace, name: canonical_name };
+                spellings.entry(selector).or_default().push(Spelling { namespace, name });
             }
         }
     }

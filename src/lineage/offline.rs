@@ -79,6 +79,7 @@ pub(crate) fn analyze_with_options(
 fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
     let mut sensors = deadlocks::sensor_runs(runs);
     let mut hazards = Vec::new();
+    // The deadlocked pools in each engine's latest snapshot. Only a pool that was not stuck there is new.
     let mut stuck_by_engine: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
     for snapshot in pools.iter().filter(|snapshot| snapshot.exclusion == ExclusionReason::None) {
         let found = deadlocks::find_deadlocks_in_pools(snapshot, &sensors);

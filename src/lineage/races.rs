@@ -87,7 +87,7 @@ impl<'a> RaceSide<'a> {
             Some((end, RunEnding::Abandoned)) if end <= overlap_start => true,
             // A single step that failed has probably written nothing.
             Some((_, RunEnding::Failed)) if writes_in_one_step => true,
-            // Only the end of the run is known.
+            // A run that reported only its end has no known duration, so the overlap is unproven.
             Some((end, _)) => run.start_time().is_none() && end == self.access.from,
         }
     }
@@ -205,6 +205,8 @@ fn find_races_among<'a>(
     order: &RunOrder<'_>,
     search: RaceSearchOptions,
 ) -> (Vec<Race<'a>>, bool) {
+    // Sweep through the accesses in time order. Keeping the ongoing ones by class skips the pairs that cannot
+    // race, such as two reads.
     let mut ongoing_by_class =
         [AccessClass::Read, AccessClass::PlainAppend, AccessClass::OtherWrite].map(OngoingAccesses::new);
     let mut last_writer_by_read_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
@@ -214,10 +216,12 @@ fn find_races_among<'a>(
         let class = AccessClass::of(access);
         let race_with = |earlier| find_race(earlier, access, order, search);
         for ongoing in &mut ongoing_by_class {
+            // An access that has ended by now cannot overlap this one or any later one.
             ongoing.accesses.retain(|earlier| earlier.to > access.earliest_start());
             if class.can_race_with(ongoing.class) {
                 let mut found = ongoing.accesses.iter().rev().copied().filter_map(race_with);
                 races.extend(found.by_ref().take(MAX_RACES_PER_ACCESS));
+                // Races are missed if the list has dropped accesses, or if more were found than are kept.
                 is_incomplete |= ongoing.has_overflowed || found.next().is_some();
             }
             if ongoing.class == class {

@@ -169,15 +169,18 @@ impl RowSet {
     /// compared. `range` builds the inclusive range from the encoded constant and its distance to the first
     /// included value, which is 0 or 1.
     fn from_bound(name: NameHash, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
-        let (at, gap) = match bound {
+        // Constants are encoded as even numbers, so a distance of 1 excludes the constant and no other value.
+        let (encoded, distance) = match bound {
             Bound::Included(constant) => (encode_constant(constant), 0),
             Bound::Excluded(constant) => (encode_constant(constant), 1),
             Bound::Unbounded => (None, 0),
         };
-        match at {
+        match encoded {
             // Text has no known order, so a bound on it excludes no rows.
             None | Some((ConstantType::Text, _)) => Self::default(),
-            Some((scale, at)) => Self(vec![Column { name, scale, ranges: vec![range(at, gap)] }]),
+            Some((scale, constant)) => {
+                Self(vec![Column { name, scale, ranges: vec![range(constant, distance)] }])
+            }
         }
     }
 

@@ -306,12 +306,14 @@ impl Runs {
 
     /// Sets each run's presumed end, and flags the runs whose times contradict those of their workflow.
     fn infer_missing_ends(&mut self) {
+        // The start of a task's next attempt shows that the previous one has ended.
         let mut attempts = TaskAttempts::new();
         for run in self.valid_runs() {
             if let Some((instance, start)) = run.task_instance_key().zip(run.start_time()) {
                 attempts.entry(instance).or_default().insert(start, run.attempt());
             }
         }
+        // These are collected first, because inferring reads the other runs.
         let inferences: Vec<_> =
             self.all().map(|run| self.infer(run, &attempts).unwrap_or_default()).collect();
         for (run, inference) in self.all_mut().zip(inferences) {
@@ -344,6 +346,7 @@ impl Runs {
         // ended, or at an end that was inferred earlier, whichever comes first.
         let by_retry = attempts.get(&task_instance).and_then(|starts| end_by_retry(run, last, starts));
         // An abandoned job may still be running, whereas an orphaned task has ended with its workflow.
+        // Neither has ended before it was `last` seen running.
         let by_ancestor = if may_outlive {
             let ended = workflow_end.into_iter().chain(self.first_ancestor_failure(run)).min();
             ended.map(|at| (at.max(last), RunEnding::Abandoned))

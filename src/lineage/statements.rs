@@ -66,6 +66,7 @@ pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>
         run.facts.task.is_none()
             && SPARK_WRAPPER_COMMANDS.iter().any(|command| run.name.job.contains(command))
     };
+    // For each application, the start, the end and the run of each enclosing command that writes.
     let mut wrappers: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
     for access in accesses.iter().filter(|access| is_wrapper(access.run) && access.write_kind().is_some()) {
         if let Some(application) = access.run.facts.parent {
@@ -78,6 +79,7 @@ pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>
         // Only the command that started last before this access can enclose it.
         let started_count = commands.partition_point(|(from, ..)| *from <= inner.from);
         let Some((_, command_end, command)) = commands[..started_count].last() else { return true };
+        // Both runs report one statement, so their SQL must be equal.
         let is_enclosed = inner.to <= *command_end && command.facts.script == inner.run.facts.script;
         // A command encloses itself, but must be kept.
         !is_enclosed || is_wrapper(inner.run)

@@ -59,9 +59,9 @@ pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
 fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<RowSet> {
     let pair =
         |field: Json<'_>, literal: Json<'_>| field.field("field").text().zip(literal.field("value").text());
-    let plain = pair(left, right);
-    let is_mirrored = plain.is_none();
-    let (column, value) = plain.or_else(|| pair(right, left))?;
+    let with_field_on_left = pair(left, right);
+    let is_mirrored = with_field_on_left.is_none();
+    let (column, value) = with_field_on_left.or_else(|| pair(right, left))?;
     let column = NameHash::hash_case_insensitive(&column);
     let (is_greater, bound) = match comparison {
         "EQUAL" => return Some(RowSet::rows_equal_to(column, &value)),
@@ -83,6 +83,7 @@ fn rows_at_location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
         Some((_scheme, rest)) => rest.split_once('/').map(|(_host, path)| path)?,
         None => uri,
     };
+    // Leading slashes are ignored, because a data set's name may or may not have one.
     let below = path
         .trim_start_matches("file:")
         .trim_start_matches('/')

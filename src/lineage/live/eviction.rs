@@ -17,8 +17,8 @@ use quorate_types::{Millis, UnixMillis};
 const ENDED_RUN_RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 impl Tracker {
-    /// Evicts old state (LIVE-3). Returns the number of runs that stay open and the number of open runs
-    /// dropped.
+    /// Evicts old steps, links and runs (LIVE-3). Returns the number of runs that stay open and the number of
+    /// open runs dropped. From rules 3 on, the data sets of the latter become unknown in `window`.
     pub(super) fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
         let now = self.now;
         self.evict_steps();
@@ -32,9 +32,9 @@ impl Tracker {
         let mut kept = 0;
         let mut dropped = 0;
         // Visit the newest runs first, so that the oldest ones exceed the budgets.
-        for (at, key) in self.runs_by_last_activity().into_iter().rev() {
+        for (last_active_at, key) in self.runs_by_last_activity().into_iter().rev() {
             let run = self.runs.get(&key).expect("each key is removed at most once");
-            let is_recent = now.since(at) < MAX_IDLE_TIME;
+            let is_recent = now.since(last_active_at) < MAX_IDLE_TIME;
             if run.is_open(now) {
                 if is_recent && open_budget.admit(run) {
                     kept += 1;
@@ -46,12 +46,12 @@ impl Tracker {
                     window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
             } else {
-                let may_affect_races = at >= needed_from || retained_runs.contains(&key);
+                let may_affect_races = last_active_at >= needed_from || retained_runs.contains(&key);
                 if is_recent && may_affect_races && ended_budget.admit(run) {
                     continue;
                 }
                 // A run that starts before this time may have overlapped one that is no longer known.
-                self.forgotten_until = self.forgotten_until.max(at);
+                self.forgotten_until = self.forgotten_until.max(last_active_at);
             }
             self.runs.remove(&key);
         }

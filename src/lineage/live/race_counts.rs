@@ -21,6 +21,7 @@ impl Tracker {
     /// Marks a data set as unknown if a race on it is uncertain or may have been missed.
     pub(super) fn count_races(&mut self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
         let LineageMeasurement { flaws, witnesses, .. } = measured;
+        // The next window needs these races, to tell which of its own are new.
         let mut counted = BTreeSet::new();
         let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
         races::visit_races(&self.runs, search, flaws, |dataset, races, is_incomplete| {

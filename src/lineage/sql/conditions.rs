@@ -70,10 +70,11 @@ pub(super) fn partition_rows(conditions: Option<&Vec<Expr>>) -> RowSet {
 
 /// Returns the rows that an insert adds, constrained by the named columns that have constant values.
 pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
+    // A column's own name is the last part of its dotted name.
     let columns: Vec<Option<NameHash>> =
         insert.columns.iter().map(|column| hash_table_name(column).pop()).collect();
     // Returns the constraints that one row of values puts on the columns.
-    let row = |values: &mut dyn Iterator<Item = &Expr>| {
+    let rows_with_values = |values: &mut dyn Iterator<Item = &Expr>| {
         let known = columns
             .iter()
             .zip(values)
@@ -84,14 +85,17 @@ pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
         Some(SetExpr::Values(values)) => values
             .rows
             .iter()
-            .map(|values| row(&mut values.content.iter()))
+            .map(|values| rows_with_values(&mut values.content.iter()))
             .reduce(RowSet::union)
             .unwrap_or_default(),
         // After a wildcard, the values can no longer be matched to columns by position.
-        Some(SetExpr::Select(select)) => row(&mut select.projection.iter().map_while(|item| match item {
-            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-            _ => None,
-        })),
+        Some(SetExpr::Select(select)) => {
+            let mut values = select.projection.iter().map_while(|item| match item {
+                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+                _ => None,
+            });
+            rows_with_values(&mut values)
+        }
         _ => RowSet::default(),
     }
 }
@@ -166,6 +170,7 @@ impl ColumnResolver {
     /// Returns the name of the column that an expression refers to, if it certainly belongs to this table.
     fn resolve_column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
+            // Without a schema, an unqualified column could belong to any of the statement's tables.
             Expr::Identifier(name) if !self.has_others => Some(NameHash::hash_case_insensitive(&name.value)),
             Expr::CompoundIdentifier(names) => {
                 let [table, name] = names.last_chunk()?;

@@ -272,6 +272,7 @@ impl StatementAnalyzer {
             return None; // The parser understood only the start of the statement.
         }
 
+        // The hash identifies the `WHERE` clause, in case it has comparisons that cannot be evaluated.
         self.condition = tokens::hash_condition(tokens);
         // A serializable transaction or an advisory lock protects the accesses that follow, like a table lock.
         self.is_serial |= tokens.iter().any(|token| {
@@ -400,6 +401,7 @@ impl StatementAnalyzer {
         }
     }
 
+    /// Records an `UPDATE` as an in-place change of the rows that its condition selects.
     fn record_update(&mut self, update: &Update) -> Option<()> {
         let (name, rows) = selected_rows(&update.table, update.from.is_some(), update.selection.as_ref())?;
         let columns = update.assignments.iter().flat_map(|assignment| match &assignment.target {
@@ -407,7 +409,7 @@ impl StatementAnalyzer {
             AssignmentTarget::Tuple(columns) => columns,
         });
         let columns = columns.filter_map(|column| hash_table_name(column).pop());
-        // The update may set an assigned column to any value.
+        // The update may set an assigned column to any value, so the condition no longer limits that column.
         let rows = columns.fold(rows, RowSet::without_column);
         self.record_table_write(WriteKind::Change, name, rows)
     }

@@ -38,6 +38,7 @@ pub(super) fn normalize_tokens(tokens: Vec<Token>) -> Vec<Token> {
     let mut cleaned = Vec::new();
     for token in tokens {
         let is_letter_s = matches!(&token, Token::Word(word) if word.value == "s");
+        // The tokenizer reads `%` as the modulo operator, so look back for `%` or `%(name)` before the `s`.
         let parameter_start = match cleaned.as_slice() {
             [before @ .., Token::Mod] | [before @ .., Token::Mod, Token::LParen, _, Token::RParen]
                 if is_letter_s =>
