@@ -75,8 +75,16 @@ pub fn parse_with_date(
 }
 
 struct ArrivalColumns {
+    /// The index of the column with each row's number of jobs, if there is one.
     count: Option<usize>,
-    per: Vec<(usize, u64)>,
+    durations: Vec<DurationColumn>,
+}
+
+/// A column whose value adds to the duration of a row's jobs.
+struct DurationColumn {
+    index: usize,
+    /// The microseconds of work that each unit in the column adds.
+    us_per_unit: u64,
 }
 
 struct ArrivalRow {
@@ -89,13 +97,13 @@ impl ArrivalColumns {
     /// Finds the count column, and the columns that the duration model names.
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let header_error = |why| TableError { line: table.header_line(), column: None, why };
-        // Each entry is a column's index, and the microseconds of work that each unit in it adds to a job.
-        let mut per = Vec::new();
+        let mut durations = Vec::new();
         for (name, us_per_unit) in &work.per {
-            per.push((find_duration_column(table, name)?, *us_per_unit));
+            let index = find_duration_column(table, name)?;
+            durations.push(DurationColumn { index, us_per_unit: *us_per_unit });
         }
         let count = table.column_index(COUNT_COLUMN);
-        let uses_no_column = per.is_empty() && count.is_none();
+        let uses_no_column = durations.is_empty() && count.is_none();
         let value_columns: Vec<usize> = table.value_columns().collect();
         if uses_no_column && let [only_column] = value_columns[..] {
             // This column most likely holds the counts. Ignoring it would make each row one job.
@@ -105,15 +113,15 @@ impl ArrivalColumns {
                  per row"
             )));
         }
-        Ok(Self { count, per })
+        Ok(Self { count, durations })
     }
 
     /// Parses a row's time and count, and computes the duration of its jobs, which is at least 1 ms.
     fn parse_row(&self, cells: &Cells<'_>, work: &JobDurationModel) -> Result<ArrivalRow, TableError> {
         let mut work_us = u128::from(work.base_us);
-        for (column, us_per_unit) in &self.per {
-            let units = parse_integer(cells, *column)?;
-            work_us += u128::from(units) * u128::from(*us_per_unit);
+        for column in &self.durations {
+            let units = parse_integer(cells, column.index)?;
+            work_us += u128::from(units) * u128::from(column.us_per_unit);
         }
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
             return Err(cells.build_error(None, "the job's duration is too large to represent"));

@@ -141,6 +141,7 @@ impl BaselineScenario {
     /// or `None` if no candidate meets the service level.
     #[must_use]
     pub fn measure_clairvoyant_schedule(&self, most: u32) -> Option<BaselineResult> {
+        // Only a few evenly spaced initial sizes are tried, always including the largest.
         let stride = most.div_ceil(INITIAL_POOL_SIZES_TO_TRY).max(1) as usize;
         let initial_sizes = (0..=most).step_by(stride).chain([most]);
         let mut greedy_schedules = Vec::new();
@@ -178,6 +179,7 @@ impl BaselineScenario {
     fn remove_unneeded_workers(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
         let min_period_steps = usize::try_from(MIN_WORKER_REMOVAL_MS / schedule.step_ms).unwrap_or(1).max(1);
+        // The first period covers the whole schedule, and each round halves it.
         let mut period_steps = steps.next_power_of_two();
         while period_steps >= min_period_steps {
             for from in (0..steps).step_by(period_steps) {
@@ -305,6 +307,7 @@ impl Stabilizer {
             self.recommended.pop_front();
         }
         let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(recommendation);
+        // One step may double the pool or add `SCALE_UP_WORKERS`, whichever is more.
         let scale_up_limit =
             self.current.saturating_mul(2).max(self.current.saturating_add(SCALE_UP_WORKERS));
         // Scaling up is immediate but limited. Scaling down stops at the highest recent recommendation.
@@ -470,6 +473,7 @@ impl Schedule {
                 continue;
             }
             // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
+            // No worker can be requested before time zero, so none is ready before `start_up`.
             let begins_at = latest_start.max(start_up);
             lifetimes.push(WorkerLifetime {
                 requested_at: begins_at - start_up,

@@ -273,6 +273,7 @@ impl BacktestCommittee {
         for command in batch.commands {
             self.submit(command, now);
         }
+        // `held` has the certificates that the driver may use only once their records are durable.
         if let Some(held) = batch.held {
             self.replicas[me.as_usize()].driver.handle_durable(held);
         }

@@ -32,7 +32,8 @@ impl CounterStarts {
             // A counter that appears after its source's first answer was still zero `longest_hold` ago. Once
             // a counter has a start time, it keeps it.
             let absent_at = sample.measured_at(answer.now_ms).minus(genesis.parameters.longest_hold);
-            let start = if self.sources.contains(&sample.source) { absent_at.max(begin) } else { begin };
+            let has_source_answered = self.sources.contains(&sample.source);
+            let start = if has_source_answered { absent_at.max(begin) } else { begin };
             *self.starts.entry(sample.series_key()).or_insert(start)
         });
         self.sources.extend(answer.samples.iter().map(|sample| sample.source.clone()));

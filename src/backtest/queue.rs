@@ -243,18 +243,19 @@ impl QueuePlant {
 
     /// Advances the clock over a period without events and updates the counters.
     fn advance_clock(&mut self, until: u64) {
-        let span = until - self.now;
+        let elapsed_ms = until - self.now;
         let requested = self.workers.len() as u64;
         let ready = self.ready_workers();
         let busy = self.running_jobs();
-        self.totals.worker_ms += requested * span;
-        self.totals.ready_ms += ready * span;
-        self.totals.busy_ms += busy * span;
+        self.totals.worker_ms += requested * elapsed_ms;
+        self.totals.ready_ms += ready * elapsed_ms;
+        self.totals.busy_ms += busy * elapsed_ms;
         // BACKTEST-Q4: a minute is a violation if the oldest job has waited too long at any point in it.
         if let Some(oldest) = self.waiting.front() {
-            let from = (oldest.at_ms + self.settings.wait_bound.as_millis()).max(self.now);
-            if from < until {
-                self.violation_minutes.extend(from / MINUTE_MS..=(until - 1) / MINUTE_MS);
+            let overdue_from = (oldest.at_ms + self.settings.wait_bound.as_millis()).max(self.now);
+            if overdue_from < until {
+                // The period excludes `until` itself.
+                self.violation_minutes.extend(overdue_from / MINUTE_MS..=(until - 1) / MINUTE_MS);
             }
         }
         self.now = until;
@@ -281,6 +282,7 @@ impl QueuePlant {
                 *worker = PoolWorker::Idle;
                 return stays;
             }
+            // Finished jobs are handled above, so the only change that can be due is the end of a start-up.
             let has_started = worker.next_state_change_time().is_some_and(|at| at <= now);
             if has_started {
                 *worker = PoolWorker::Idle;

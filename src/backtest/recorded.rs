@@ -184,6 +184,8 @@ impl ReplayLoop {
         self.outcome
     }
 
+    /// Runs the committee's events up to `until`, and records their outcome. Heads are ignored, because a
+    /// plan takes effect as soon as it is logged (BACKTEST-R2).
     fn run_until(&mut self, until: UnixMillis, on_change: &mut dyn FnMut(&FoldChange)) {
         while self.committee.next_event_at() <= until {
             let now = self.committee.next_event_at();

@@ -185,7 +185,8 @@ pub fn run_from(
         };
         cluster.update_digest(&order.to_line());
         cluster.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
-        cluster.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
+        let batch = counters.convert(&answer, begin, genesis);
+        cluster.committee.ingest(&batch, span.now);
         watch(BacktestDetail::Event(BacktestEvent::Answered(span.now.since(begin), &answer)));
         // A plant need not report its cost in every answer.
         account = answer.account.or(account);
@@ -196,8 +197,8 @@ pub fn run_from(
             break;
         }
     }
-    let root = cluster.committee.state_root();
-    cluster.update_digest(root.as_bytes());
+    let state_digest = cluster.committee.state_root();
+    cluster.update_digest(state_digest.as_bytes());
     let after = last.as_ref().map_or(Millis::ZERO, |answer| answer.now_ms.since(begin));
     let desired = cluster.desired_states();
     Ok(BacktestResult { ended, after, last, account, desired, plans: cluster.plans, digest: cluster.digest })

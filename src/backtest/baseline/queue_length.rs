@@ -43,12 +43,13 @@ struct QueueLengthRule {
 }
 
 impl ScalingRule for QueueLengthRule {
+    /// Sizes the pool so that each worker has the configured number of waiting and running jobs.
     fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32 {
         let current = self.stabilizer.current;
         if !self.stabilizer.is_due(now_ms) {
             return current;
         }
-        // Like the target, the number of jobs is in hundredths. Within the tolerance, the size stays.
+        // The jobs are counted in hundredths, like `target_hundredths`. Within the tolerance, the size stays.
         let jobs = 100 * (queue.depth() + queue.running_jobs());
         let jobs_at_target = self.target_hundredths * u64::from(current);
         let is_near = jobs.abs_diff(jobs_at_target) * TOLERANCE_DIVISOR <= jobs_at_target;
@@ -107,6 +108,7 @@ impl<'a> QueueLengthSearch<'a> {
     pub fn tune_all(&mut self) -> (QueueLengthSettings, BaselineResult) {
         let (mut best, _) = self.tune_target();
         let (lowest, highest) = self.bounds;
+        // The candidates for the minimum size are percentages of the workers that the load needs on average.
         let load = self.scenario.mean_workers();
         let minimums =
             MINIMUM_PERCENTS.map(|percent| (load.saturating_mul(percent) / 100).clamp(lowest, highest));
@@ -122,7 +124,7 @@ impl<'a> QueueLengthSearch<'a> {
         (best, self.measure(best))
     }
 
-    /// Tries nearby targets until none is better.
+    /// Varies the number of jobs per worker by each of [`TARGET_CHANGES`], until no variation is better.
     fn refine_target(&mut self, mut best: QueueLengthSettings) -> QueueLengthSettings {
         loop {
             let targets =

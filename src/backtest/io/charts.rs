@@ -70,7 +70,8 @@ impl BacktestCharts {
 
     /// Returns the content of the report, with `summary` above the charts.
     pub fn render(&self, summary: &Html) -> Html {
-        // The policies of one target share a chart. A policy without a target gets its own.
+        // The policies of one target share a chart. A policy without a target gets its own. Each group has
+        // a target and a title as its key, and the indexes of its policies as its value.
         let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
         for (index, policy) in self.genesis.policies.iter().enumerate() {
             let target = policy.action.as_ref().map(|action| &action.target);
@@ -93,7 +94,7 @@ impl BacktestCharts {
     }
 
     /// Builds one chart: a panel for each policy's reading, one for the target's planned state, and a mark
-    /// for each plan.
+    /// for each plan. `policies` are indexes into the genesis's policies.
     fn chart(&self, target: Option<&TargetId>, policies: &[usize], plans: &[PlanStep]) -> Chart {
         let period = self.period.clone().unwrap_or_default();
         let reading = |index: &usize| {

@@ -66,7 +66,8 @@ struct HistoryReader {
 }
 
 /// Replays the requested period, and returns a description of the input. If `is_open_ended`, the period ends
-/// with the newest stored window, whatever this machine's clock shows.
+/// with the newest stored window, whatever this machine's clock shows. `in_force` is the cluster's current
+/// genesis, which determines what it stores.
 pub async fn replay(
     replicas: impl DoubleEndedIterator<Item = ReplicaClient>,
     in_force: &Genesis,
@@ -85,6 +86,7 @@ pub async fn replay(
         let latest = replays.requested.start.plus(MAX_PERIOD);
         replays.requested.end = reader.fetch_end_of_history().await?.min(latest);
     }
+    // Round down, because only whole windows are stored.
     let until = WindowIndex::from_time(replays.requested.end, window).start(window);
     let mut next = Some(replays.requested.start);
     let mut replayed_windows = 0;
@@ -110,6 +112,8 @@ pub async fn replay(
     Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
 }
 
+/// Warns about the windows that are `missing` from the history, and the `doubtful` ones, in which the cluster
+/// may have missed samples.
 fn warn_about_unknown_windows(replays: &mut Replays, missing: usize, doubtful: usize) {
     if missing > 0 {
         let windows = format_count(missing, "window");
@@ -194,6 +198,7 @@ impl HistoryReader {
         let statistics: BTreeSet<Statistic> =
             geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
         Self {
+            // The list is used as a stack, so the first replica to ask comes last.
             replicas: replicas.rev().collect(),
             statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
             selection: SeriesSelection::new(selectors),
@@ -249,7 +254,7 @@ impl HistoryReader {
             }
         }
         // The newest window may be stored between two requests, and would then lack some metrics.
-        let complete = windows.into_values().filter(|(_, pages)| *pages == groups.len());
+        let complete = windows.into_values().filter(|(_, groups_read)| *groups_read == groups.len());
         Ok((complete.map(|(stored, _)| stored).collect(), next_start))
     }
 

@@ -80,17 +80,25 @@ pub struct RunObserver {
     vetoes: BTreeMap<String, String>,
     /// The policies whose pool has a bottleneck now.
     limited: BTreeSet<String>,
-    /// The time of each metric's last sample, and its longest pause before that.
-    times: BTreeMap<String, (UnixMillis, Millis)>,
+    timing_by_metric: BTreeMap<String, SampleTiming>,
     /// The names of the metrics that are gauges.
     gauges: BTreeSet<String>,
     now: UnixMillis,
 }
 
+/// When the plant has sent one metric.
+#[derive(Debug)]
+struct SampleTiming {
+    last_sample_at: UnixMillis,
+    /// The longest time between two of its samples.
+    longest_pause: Millis,
+}
+
 impl RunObserver {
     /// Records which policies made a plan, and each policy's most informative decision so far.
     pub fn record_decisions(&mut self, reports: &[PolicyReport]) {
-        // A window without a usable reading is no attempt. Every run starts with some.
+        // A decision is quiet if the policy did not try to act. That includes a window without a usable
+        // reading, of which every run starts with some.
         let is_quiet = |decision: &PolicyDecision| {
             matches!(
                 decision,
@@ -149,19 +157,20 @@ impl RunObserver {
             if sample.kind == PlantSampleKind::Gauge && !self.gauges.contains(&sample.name) {
                 self.gauges.insert(sample.name.clone());
             }
-            if let Some((last, pause)) = self.times.get_mut(&sample.name) {
-                *pause = self.now.since(*last).max(*pause);
-                *last = self.now;
+            if let Some(timing) = self.timing_by_metric.get_mut(&sample.name) {
+                timing.longest_pause = self.now.since(timing.last_sample_at).max(timing.longest_pause);
+                timing.last_sample_at = self.now;
             } else {
-                self.times.insert(sample.name.clone(), (self.now, Millis::ZERO));
+                let timing = SampleTiming { last_sample_at: self.now, longest_pause: Millis::ZERO };
+                self.timing_by_metric.insert(sample.name.clone(), timing);
             }
         }
     }
 
     /// Returns the longest time without a sample of a metric, up to now, or `None` if it never had one.
     fn longest_pause(&self, metric: &str) -> Option<Millis> {
-        let (last_sample_at, longest_earlier_pause) = self.times.get(metric)?;
-        Some(self.now.since(*last_sample_at).max(*longest_earlier_pause))
+        let timing = self.timing_by_metric.get(metric)?;
+        Some(self.now.since(timing.last_sample_at).max(timing.longest_pause))
     }
 
     /// Returns the policies that have made no plan so far.
@@ -194,7 +203,7 @@ impl RunObserver {
         let name = &indicator.selector.name;
         let text = name.escape_debug();
         let Some(pause) = self.longest_pause(name) else {
-            let suggestion = suggestion_suffix(name, self.times.keys().map(String::as_str));
+            let suggestion = suggestion_suffix(name, self.timing_by_metric.keys().map(String::as_str));
             return Some(format!("policy {policy} reads {text}, which the plant never sent{suggestion}"));
         };
         // The statistic `Last` needs a gauge, and a model's other inputs need counters.

@@ -275,9 +275,10 @@ impl PrometheusReader {
             return Vec::new();
         };
         queries.retain(|query| selection.selects_metric(&source, &query.name));
-        stored.retain(|stored| {
-            !stored.is_only_for(&source) || queries.iter().all(|query| query.name != stored.metric)
-        });
+        let is_computed_by_watcher = |metric: &MetricQuery| {
+            metric.is_only_for(&source) && queries.iter().any(|query| query.name == metric.metric)
+        };
+        stored.retain(|metric| !is_computed_by_watcher(metric));
         let to_gauge =
             |query| Gauge { source: source.clone(), interval, query, recent: RecentSeries::default() };
         queries.into_iter().map(to_gauge).collect()
@@ -349,6 +350,7 @@ impl PrometheusReader {
         // The times are rounded outwards to whole seconds, which every server accepts.
         let end_seconds = period.end.as_millis().div_ceil(1000);
         let seconds = |millis: u64| format!("{}.{:03}", millis / 1000, millis % 1000);
+        // These are for the query of end markers below, which is evaluated at each step boundary.
         let range_parameters = format!(
             "start={}&end={}&step={}&lookback_delta={}",
             seconds(period.start.as_millis()),

@@ -77,6 +77,7 @@ impl Replays {
         let (file, charts) = results.next().unwrap_or_else(|| (ReplayOutcome::default(), self.charts.take()));
         let (mut baseline, _) = results.next().unwrap_or_default();
         self.charts = charts;
+        // Leave out the baseline's policies that the recorded data could not answer.
         baseline.totals.retain(|name, _| !self.not_compared.contains(name));
         baseline.events.retain(|event| !self.not_compared.contains(declared_name(&event.policy)));
         [file, baseline]

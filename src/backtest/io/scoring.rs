@@ -55,7 +55,8 @@ impl fmt::Display for ScoringSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { recording, detector, rows, findings, empty, older, learned_from } = self;
         write!(f, "{}: {rows} rows, {findings} findings by {detector}", recording.display())?;
-        if (rows - empty) as u64 <= *learned_from {
+        let samples = (rows - empty) as u64;
+        if samples <= *learned_from {
             write!(
                 f,
                 "\n  the recording is too short: the detector trains on the first {learned_from} \
@@ -157,9 +158,12 @@ fn list_recordings(directory: &Path, out: &Path) -> Result<BTreeMap<PathBuf, Pat
         }
         let Some(name) = plain.file_name() else { continue };
         let result = out.join(name);
-        if result.exists() && fs::canonicalize(&result).ok() == fs::canonicalize(&input).ok() {
+        let would_overwrite_input =
+            result.exists() && fs::canonicalize(&result).ok() == fs::canonicalize(&input).ok();
+        if would_overwrite_input {
             return Err(ScoringError::SameDirectory);
         }
+        // `a.csv` and `a.csv.gz` would have the same result file.
         if let Some(other) = inputs.insert(result, input) {
             return Err(ScoringError::Duplicate(other));
         }

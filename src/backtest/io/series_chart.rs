@@ -18,11 +18,17 @@ const MAX_INCIDENTS: usize = 1000;
 #[derive(Debug)]
 pub struct RecordingChart {
     series: Series,
-    /// The first finding of each run of findings, with the run's number of samples.
-    incidents: Vec<(Mark, usize)>,
+    incidents: Vec<Incident>,
     omitted: usize,
     is_in_incident: bool,
     end: UnixMillis,
+}
+
+/// Consecutive samples that each have a finding.
+#[derive(Debug)]
+struct Incident {
+    first_finding: Mark,
+    samples: usize,
 }
 
 impl Default for RecordingChart {
@@ -46,17 +52,16 @@ impl RecordingChart {
         let was_in_incident = std::mem::replace(&mut self.is_in_incident, verdict.finding.is_some());
         let Some(finding) = verdict.finding else { return };
         let is_full = self.incidents.len() == MAX_INCIDENTS;
-        if was_in_incident && let Some((_, samples)) = self.incidents.last_mut() {
+        if was_in_incident && let Some(last) = self.incidents.last_mut() {
             // Once incidents are omitted, the current one is not the last in the list.
             if self.omitted == 0 {
-                *samples += 1;
+                last.samples += 1;
             }
         } else if is_full {
             self.omitted += 1;
         } else {
             let mark = Mark { at: sample.at, kind: MarkKind::Finding, text: finding.to_string(), link: None };
-            let samples = 1;
-            self.incidents.push((mark, samples));
+            self.incidents.push(Incident { first_finding: mark, samples: 1 });
         }
     }
 
@@ -65,8 +70,8 @@ impl RecordingChart {
         let points = self.series.points();
         let period = points.first().map_or(self.end, |first| first.at)..self.end;
         let panels = vec![Panel { caption: html! { (summary) }, plot: Plot::Readings(points, Vec::new()) }];
-        let marks = self.incidents.iter().map(|(mark, _)| mark.clone()).collect();
-        let rows = html! { @for (mark, samples) in &self.incidents { tr {
+        let marks = self.incidents.iter().map(|incident| incident.first_finding.clone()).collect();
+        let rows = html! { @for Incident { first_finding: mark, samples } in &self.incidents { tr {
             td.fit { (date(mark.at)) } td.number { (samples) } td.wide { (mark.text) }
         } } };
         html! {

@@ -22,6 +22,7 @@ pub(crate) struct ReplayWorker {
 }
 
 impl ReplayWorker {
+    /// Moves the replay's control loop to a new thread, which also fills `charts` if they are given.
     pub(crate) fn start(replay: Replay, mut charts: Option<BacktestCharts>) -> Self {
         let Replay { monitor, mut control } = replay;
         let (inputs, received) = sync_channel(MAX_QUEUED_INPUTS);

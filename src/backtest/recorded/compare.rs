@@ -57,6 +57,7 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
         // Cooldowns have a jitter, so plans match if they are at most one cooldown apart.
         let earliest = event.at_ms.minus(event.cooldown);
         let latest = event.at_ms.plus(event.cooldown);
+        // Both lists are in time order, so these baseline events cannot match a later event either.
         let too_old = candidates.partition_point(|other| other.at_ms < earliest);
         timeline.extend(candidates.drain(..too_old).map(|other| (Side::Baseline, other)));
         let side = match take_nearest_match(candidates, &event, latest) {

@@ -37,7 +37,8 @@ pub struct SelectorCoverage<'a> {
 }
 
 impl Coverage {
-    /// Notes that a series has samples in each of these periods. Periods must be in time order.
+    /// Notes that a series has samples in each of these periods, given by start and end. They must be in time
+    /// order.
     pub(super) fn record(&mut self, key: &SeriesKey, periods: &[(UnixMillis, UnixMillis)]) {
         let Some(&(first, _)) = periods.first() else { return };
         // `entry` would clone the key on every call.

@@ -70,6 +70,7 @@ const fn round_to_count(value: f64) -> u64 {
 /// Adds the samples of one series of a histogram to the scrapes at their times. A series with an `le` label is a
 /// bucket, and one without is the sum.
 fn add_to_histogram_scrapes(scrapes: &mut BTreeMap<UnixMillis, HistogramScrape>, series: &RangeSeries) {
+    // An invalid bound becomes NaN, so that the series is not taken for the sum.
     let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
     for sample in &series.values {
         let scrape = scrapes.entry(sample.at).or_default();
@@ -226,15 +227,15 @@ impl<'a> SamplePage<'a> {
         kind: MetricKind,
     ) {
         let context = PointContext::new(series.sender(), PointRole::Alone);
-        let mut ended_at = None;
+        let mut previous_end = None;
         for RawSample { at: end, .. } in &series.values {
             if self.markers_in_flight.contains(&(series.target(query), *end)) {
                 continue;
             }
             // A series that had ended one step earlier gets no second marker, which would also end the
             // samples from the other Prometheus server of a high-availability pair.
-            let is_repeated = ended_at == Some(end.minus(self.step));
-            ended_at = Some(*end);
+            let is_repeated = previous_end == Some(end.minus(self.step));
+            previous_end = Some(*end);
             if !is_repeated {
                 self.push(key, context, kind, end.minus(Millis::new(1)), SampleValue::Ended);
             }
@@ -257,7 +258,7 @@ impl<'a> SamplePage<'a> {
     /// Adds the samples of the series `up` as the scrapes of one target, and remembers their times.
     fn add_scrapes(&mut self, query: &MetricQuery, key: &SeriesKey, up: &RangeSeries) {
         let labels = Vec::from_iter(key.attributes.values().map(ToString::to_string));
-        let is_one_process = false;
+        let is_one_process = false; // `SenderId` only serves as a hash here.
         let role = PointRole::Scraped {
             labels: SenderId::new(labels, is_one_process),
             server: SenderId::new(up.target(query), is_one_process),

@@ -49,7 +49,8 @@ pub struct StoredSummary {
 }
 
 impl StoredStatistics {
-    /// Converts the window, whose length is `length`, to a step of a replay.
+    /// Converts the window, whose length is `length`, to a step of a replay, and adds its series to
+    /// `coverage`.
     #[must_use]
     pub fn into_step(self, length: Millis, coverage: &mut Coverage) -> RecordedStep {
         let start = self.window.start(length);
@@ -245,7 +246,7 @@ fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
     let mut quantiles =
         statistics.iter().filter_map(|(statistic, range)| Some((statistic.quantile()?, range))).peekable();
     let mut buckets = Buckets::default();
-    let mut placed = 0;
+    let mut values_placed = 0;
     while let Some((thousandths, range)) = quantiles.next() {
         // Each quantile gets one bucket, filled up to its rank. The last one takes all remaining values.
         let rank = if quantiles.peek().is_some() {
@@ -254,14 +255,15 @@ fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
             count
         };
         let high = range.high.to_f64();
-        // A bucket excludes its lower bound, so that bound must lie just below the range.
+        // A bucket excludes its lower bound, so that bound must lie just below the range. For large values, a
+        // billionth less rounds to the same float, so the bound is also kept below `high`.
         let low = range.low.minus(Quantity::from_nanos(1)).to_f64().min(high.next_down());
         // The counts are those below `low`, between the bounds, and above `high`.
-        let counts = [0, rank.saturating_sub(placed), 0];
+        let counts = [0, rank.saturating_sub(values_placed), 0];
         if let Ok(bucket) = Buckets::from_explicit_bounds(&[low, high], &counts) {
             buckets = buckets.merge(&bucket);
         }
-        placed = rank;
+        values_placed = rank;
     }
     buckets
 }

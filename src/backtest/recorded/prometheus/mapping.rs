@@ -219,8 +219,9 @@ fn split_selector(text: &str) -> Result<(&str, Option<&str>), MappingError> {
         Some((name, rest)) => (name.trim(), rest.trim_end().strip_suffix('}').ok_or_else(invalid)?),
         None => (text.trim(), ""),
     };
-    if name.is_empty() || name.contains(|letter: char| letter.is_whitespace() || "()[]{}\"".contains(letter))
-    {
+    // These characters show a PromQL expression, such as `rate(x[5m])`, which has no raw samples.
+    let is_expression_syntax = |letter: char| letter.is_whitespace() || "()[]{}\"".contains(letter);
+    if name.is_empty() || name.contains(is_expression_syntax) {
         return Err(invalid());
     }
     let matchers = matchers.trim().trim_end_matches(',');
@@ -243,10 +244,10 @@ impl MetricQuery {
         mapping: &NameMapping,
     ) -> Result<Self, MappingError> {
         let first = usage.selectors[0];
-        let names: BTreeSet<&String> =
+        let attribute_names: BTreeSet<&String> =
             usage.selectors.iter().flat_map(|selector| selector.attributes.keys()).collect();
-        let mut attributes = BTreeMap::new();
-        for attribute in names {
+        let mut attribute_by_label = BTreeMap::new();
+        for attribute in attribute_names {
             let mapped_label =
                 mapping.labels.iter().find(|(name, _)| name == attribute).map(|(_, label)| label.clone());
             // A classic Prometheus name has only letters, digits and underscores. A name with other characters,
@@ -261,10 +262,12 @@ impl MetricQuery {
             {
                 matchers.push(format!("{label}={}", quote(&value.to_string())));
             }
-            attributes.insert(label, attribute.clone());
+            attribute_by_label.insert(label, attribute.clone());
         }
+
+        // A classic histogram is stored as two metrics, so it needs a selector for each.
         let metric_type = usage.metric_type(name, &first.name)?;
-        let names = match metric_type {
+        let metric_names = match metric_type {
             MetricType::Gauge | MetricType::Counter | MetricType::Scrape => vec![name.to_owned()],
             MetricType::Histogram => {
                 let family = name.strip_suffix("_bucket").unwrap_or(name);
@@ -274,7 +277,8 @@ impl MetricQuery {
         let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
         // `up` is selected only by `job`, because it lacks the metric's own labels.
         let job = find_job_matcher(&matchers).unwrap_or_default();
-        let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
+        let selectors =
+            metric_names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
 
         Ok(Self {
             metric: first.name.clone(),
@@ -283,7 +287,7 @@ impl MetricQuery {
             source: None,
             only_source: usage.common_source().cloned(),
             mapped_sources: Vec::new(),
-            attributes,
+            attributes: attribute_by_label,
             scrapes: format!("up{{{job}}}"),
             ha_labels: Vec::new(),
         })
@@ -356,7 +360,8 @@ impl MetricUsage<'_> {
         if is_shared { first.source.as_ref() } else { None }
     }
 
-    /// Returns the type that each genesis implies, if they all imply the same.
+    /// Returns the type that each genesis implies, if they all imply the same. `name` is the metric's name
+    /// in Prometheus.
     fn metric_type(&self, name: &str, name_in_policies: &str) -> Result<MetricType, MappingError> {
         let mut statistics_by_genesis: BTreeMap<usize, Vec<Statistic>> = BTreeMap::new();
         for (genesis_index, statistic) in &self.statistics {
