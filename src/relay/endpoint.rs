@@ -174,6 +174,7 @@ impl RelayEndpoint {
     ) -> RelayResponse {
         let encoding = content_encoding(headers);
         let tenant = extensions.get();
+        // Read the body even if its type is unsupported, or the client would see a connection error.
         let read_result = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
         let form = match protocol.body_format(content_type(headers)) {
             Ok(form) => form,

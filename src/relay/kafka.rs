@@ -156,7 +156,9 @@ impl Topic {
         shutdown: watch::Receiver<bool>,
     ) -> io::Result<(SharedCircuitBreaker, oneshot::Receiver<()>)> {
         let breaker = SharedCircuitBreaker::new("kafka", LIMITS);
+        // The reader owns `running`, so `ended` completes when the reader is dropped.
         let (running, ended) = oneshot::channel();
+        // From now on, heartbeats confirm only as far as the topic has been read.
         endpoint.delivery_state().with_sources(|relayed| relayed.record_topic_position(wall_clock()));
         let reader = TopicReader {
             topic: self,

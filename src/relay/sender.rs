@@ -275,8 +275,8 @@ impl ReplicaSender {
         }
         if taken.is_empty() {
             // The clients that are due for a probe have no bodies left, so end their backoff.
-            let was_still_waiting = |client: &QueueClient| quotas.get(client) == Some(&0);
-            self.backoffs.retain(|client, _| was_still_waiting(client));
+            let had_no_probe_due = |client: &QueueClient| quotas.get(client) == Some(&0);
+            self.backoffs.retain(|client, _| had_no_probe_due(client));
             let postponed = self.backoffs.len();
             self.parts.state.update(|state| state.postponed = postponed);
         }
@@ -356,10 +356,10 @@ impl ReplicaSender {
                 }
                 self.record_outcome(&body, outcome).await;
             }
-            SendResult::Throttled { why, asked } => {
+            SendResult::Throttled { why, asked: retry_after } => {
                 // The replica responded, so only this client backs off and the circuit breaker stays closed.
                 attempt.record_success();
-                self.back_off_client(&body, asked);
+                self.back_off_client(&body, retry_after);
                 self.record_failure(why);
                 let client = &body.kept.speaker;
                 let buffered = self.remove_buffered(|other| other.kept.speaker == *client);
@@ -369,11 +369,11 @@ impl ReplicaSender {
                 // There is now capacity for other clients' bodies.
                 has_more = true;
             }
-            SendResult::Retry { why, asked } => {
+            SendResult::Retry { why, asked: retry_after } => {
                 // This failure affects all clients, so earlier successes no longer show that the replica is
                 // up.
                 self.last_success_by_client.clear();
-                attempt.record_failure(&why, asked);
+                attempt.record_failure(&why, retry_after);
                 self.record_failure(why);
                 // Probe with a different body next, in case this body caused the failure.
                 self.buffered.push_back(body);
@@ -435,6 +435,7 @@ impl ReplicaSender {
     /// failure.
     fn back_off_client(&mut self, body: &QueueEntry, retry_after: Duration) {
         let client = body.kept.speaker.clone();
+        // This client's earlier success no longer shows that the replica accepts bodies.
         self.last_success_by_client.remove(&client);
         let was_in_backoff = self.backoffs.contains_key(&client);
         let first_backoff = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };

@@ -123,6 +123,7 @@ impl QueueWriterThread {
 }
 
 impl QueueWriter {
+    /// Moves the queue to a new writer thread. Returns a handle for requests, and one to join the thread.
     pub(crate) fn start<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
     ) -> std::io::Result<(Self, QueueWriterThread)> {

@@ -67,7 +67,7 @@ impl ClientBacklog {
 
     /// Removes the body that [`Self::next_sequence`] returned, whose size is `bytes`.
     fn remove_next(&mut self, segments: &VecDeque<Segment>, client: &QueueClient, sequence: u64, bytes: u64) {
-        // Sequence numbers start at 1, so 0 lets every requeued body go first again.
+        // Requeued bodies up to `last_requeued` go last. Sequence numbers start at 1, so 0 holds back none.
         self.last_requeued = 0;
         let was_requeued = self.requeued.remove(&sequence);
         if was_requeued {
@@ -75,6 +75,8 @@ impl ClientBacklog {
         }
         self.bodies -= 1;
         self.bytes = self.bytes.saturating_sub(bytes);
+        // `from` is the client's first pending body. All clients share one numbering, so it must be looked
+        // up.
         let next_pending =
             if self.bodies > 0 { find_first_sequence(segments, client, sequence + 1) } else { None };
         self.from = next_pending.unwrap_or(sequence + 1);
@@ -350,6 +352,7 @@ impl ReplicaBacklog {
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
         /// A number that no body has, because sequence numbers start at 1.
         const NO_BODY: u64 = 0;
+        // The cursor is the first body without a final outcome, or the given number if there is none.
         let oldest_sequence = self.cursor(NO_BODY);
         let mut lag = Lag {
             bodies: self.in_flight.bodies.len() as u64,

@@ -48,6 +48,7 @@ impl<D: Disk> RelayQueue<D> {
             if has_space || self.segments.len() < 3 {
                 break;
             }
+            // Large clients are those that fill the queue. Only their bodies may be dropped.
             let usage = self.bytes_per_client();
             let large = large_clients(&usage);
             // No client needs protection, so `append` can drop the oldest segments.
@@ -106,6 +107,7 @@ impl<D: Disk> RelayQueue<D> {
                 continue;
             };
             self.add_to_batch(&mut batch, preserved.client.clone(), &entry.kept, entry.at)?;
+            // The batch's last body is the copy that was just added.
             if let Some((_, location)) = batch.bodies.last() {
                 renumbered.push((preserved, *location));
             }

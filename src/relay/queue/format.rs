@@ -160,12 +160,12 @@ impl QueueRecordHeader {
     /// Decodes the record header at the start of `bytes`. Returns `None` if it is malformed or fails its
     /// checksum.
     pub(super) fn decode(bytes: &[u8], salt: &Salt) -> Option<Self> {
-        let head = bytes.get(..RECORD_HEAD_BYTES)?;
-        if !head.starts_with(&RECORD_MAGIC) {
+        let header_bytes = bytes.get(..RECORD_HEAD_BYTES)?;
+        if !header_bytes.starts_with(&RECORD_MAGIC) {
             return None;
         }
         // The header ends with a checksum of the bytes before it.
-        let (covered, checksum) = head.split_at(RECORD_HEAD_BYTES - HEADER_CHECKSUM_BYTES);
+        let (covered, checksum) = header_bytes.split_at(RECORD_HEAD_BYTES - HEADER_CHECKSUM_BYTES);
         if salt.digest(HEADER_TAG, covered).as_bytes()[..HEADER_CHECKSUM_BYTES] != *checksum {
             return None;
         }
@@ -192,10 +192,10 @@ pub(super) fn encode_record<T: BorshSerialize>(
     let payload_check = salt.digest(PAYLOAD_TAG, payload).as_bytes()[..PAYLOAD_CHECKSUM_BYTES]
         .try_into()
         .expect("the slice has 16 bytes");
-    let head = QueueRecordHeader { kind, payload_bytes, sequence, at, payload_check };
+    let header = QueueRecordHeader { kind, payload_bytes, sequence, at, payload_check };
 
     let mut header_bytes = RECORD_MAGIC.to_vec();
-    head.serialize(&mut header_bytes).expect("writing to memory does not fail");
+    header.serialize(&mut header_bytes).expect("writing to memory does not fail");
     let header_digest = salt.digest(HEADER_TAG, &header_bytes);
     header_bytes.extend_from_slice(&header_digest.as_bytes()[..HEADER_CHECKSUM_BYTES]);
     bytes[start..start + RECORD_HEAD_BYTES].copy_from_slice(&header_bytes);

@@ -98,6 +98,7 @@ impl<D: Disk> RelayQueue<D> {
             };
             let replica = &mut self.replicas[sender];
             match entry {
+                // The body is missing or damaged.
                 None => {
                     replica.dropped.damage += 1;
                     replica.mark_lost(&self.segments, &client, sequence, record_bytes);
@@ -148,8 +149,8 @@ impl<D: Disk> RelayQueue<D> {
         segment.read_failures
     }
 
-    /// Reads a record and the data after it into the cache. Unreadable data causes an error at first, and is
-    /// zero-filled after repeated failures (RELAY-7).
+    /// Reads the record of `bytes` bytes at `offset`, and the data after it, into the cache. Unreadable data
+    /// causes an error at first, and is zero-filled after repeated failures (RELAY-7).
     fn read_chunk(
         &mut self,
         segment: u64,
@@ -159,6 +160,7 @@ impl<D: Disk> RelayQueue<D> {
     ) -> Result<(), DiskError> {
         let file = file_name(segment);
         let length = |bytes: u64| usize::try_from(bytes).expect("a segment fits into memory");
+        // Read a whole chunk, but not past the end of the segment, and never less than the record.
         let bytes_with_read_ahead = bytes.max(CHUNK_BYTES.min(segment_end - offset));
         let read = self.disk.read(&file, offset, length(bytes_with_read_ahead));
         // The unreadable part may lie after the record, so try again without reading ahead.

@@ -287,13 +287,13 @@ impl RecoveredQueueState {
                 let client = segment.current_client.clone();
                 let is_copy = false; // On disk, a body that eviction copied looks like any other.
                 segment.add(&client, BodyLocation { sequence, offset, bytes, at }, is_copy);
+                // `next` is the number for the next new body, and `durable` that of the newest one on disk.
                 self.next = self.next.max(sequence + 1);
                 self.durable = self.durable.max(sequence);
             }
             RecordKind::Cursors => {
-                // The checksum is valid, so decoding should succeed. If it does not, an older cursor record
-                // is safe to use (RELAY-9).
-                // Metadata records are also stored under this kind, so try both forms.
+                // Metadata records are also stored under this kind, so try both forms. If neither fits, the
+                // older cursors stay, which at worst sends some bodies again (RELAY-9).
                 if let Ok(cursors) = borsh::from_slice::<Vec<ReplicaCursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
                 } else if let Some(note) = MetadataRecord::decode(record.payload) {

@@ -133,6 +133,7 @@ impl<D: Disk> RelayQueue<D> {
             let replica = queue.restore_backlog(&name, &contents);
             queue.replicas.push(replica);
         }
+        // Every replica gets the same bodies, so a sum over the replicas would count each several times.
         recovery.lost_bodies = queue.replicas.iter().map(|replica| replica.dropped.damage).max().unwrap_or(0);
         // RELAY-2: each startup appends to a new segment.
         if let Err(error) = queue.create_segment(MIN_FREE_BYTES) {
@@ -377,11 +378,13 @@ impl<D: Disk> RelayQueue<D> {
     /// Creates a new segment that starts with the current delivery progress, and closes the previous one
     /// (RELAY-2). Fails unless the disk has space for `spare_bytes` more bytes.
     fn create_segment(&mut self, spare_bytes: usize) -> Result<(), DiskError> {
+        // `newest` is the highest number of a segment file so far.
         self.newest = self.newest.saturating_add(1);
         let number = self.newest;
         let header =
             QueueSegmentHeader { segment: number, first: self.next, durable: self.durable, salt: self.salt };
         let mut bytes = header.encode();
+        // Repeating the delivery progress lets the older segments be deleted.
         encode_record(
             &mut bytes,
             RecordKind::Cursors,
