@@ -194,6 +194,7 @@ async fn measure_on_cluster(
         if setting.one_down && window.index() == first.index() + WINDOWS_BEFORE_KILL {
             kill_last_replica(setting, info)?;
         }
+        // Earlier windows get a sample too, but only those with a send time count in the results.
         if window.index() >= first_measured {
             event_times.sent.insert(window, Instant::now());
         }
@@ -293,6 +294,7 @@ async fn record_events_until(cluster: &mut DevCluster, event_times: &mut CycleEv
     }
 }
 
+/// Posts one sample of the gauge that the benchmark's policy reads, with a value that triggers a plan.
 async fn post_sample(client: &HttpClient, relay: &str, time: UnixMillis) -> Result<(), CycleBenchError> {
     let nanos = u128::from(time.as_millis()) * 1_000_000;
     let body = serde_json::json!({"resourceMetrics": [{

@@ -153,7 +153,7 @@ pub async fn measure(
     show: impl FnMut(HistoryBenchResults),
     interrupt: impl Future<Output = ()> + Unpin,
 ) -> Result<(), HistoryBenchError> {
-    let agent = SecretKey::from_seed(&[7; 32]);
+    let agent = SecretKey::from_seed(&[7; 32]); // Any fixed seed will do.
     let (mut flags, cluster) = prepare_cluster(setting, &agent)?;
     let mut postgres = None;
     if setting.has_database {
@@ -293,7 +293,7 @@ impl HistoryBenchDriver {
     }
 
     /// Triggers one plan for every target, sends the receipts, and waits until all of them are logged and
-    /// stored.
+    /// stored. `number` counts the rounds from 1.
     async fn run_round(
         &self,
         setting: &HistoryBenchConfig,
@@ -356,7 +356,8 @@ impl HistoryBenchDriver {
         }
     }
 
-    /// Builds the receipt for a target's plan of round `number`. Each plan adds one slot.
+    /// Builds the receipt for a target's plan of round `number`. A pool starts with one slot and each plan
+    /// adds one, so it has `number` slots before this plan.
     fn receipt(&self, plan: &LoggedPlan, number: u16) -> Receipt {
         Receipt {
             v: 1,

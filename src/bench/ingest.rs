@@ -343,6 +343,7 @@ pub async fn serve_endpoint<E>(
     let mut input = tokio::io::stdin();
     tokio::select! {
         () = close_windows => {}
+        // The parent writes nothing, so this read ends only when standard input closes.
         _ = input.read_u8() => {}
     }
     stop.send_replace(true);

@@ -81,7 +81,7 @@ impl BenchClient {
     pub(super) fn on_commit(&mut self, payload: &Payload) {
         let now = Instant::now();
         for command in payload.commands() {
-            // The head of each command from this client is its number.
+            // This client stores each command's number in the command's header, `head`.
             let Ok(number) = command.head().try_into().map(u64::from_le_bytes) else { continue };
             let Some(submitted_at) = self.remove_in_flight(number) else { continue };
             // Commits during the warm-up are not measured.

@@ -118,7 +118,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     {
         last.stop().await;
     }
-    // The other replicas need a few timeouts to detect that it is down.
+    // The other replicas need a few timeouts to detect a stopped one.
     let warm_up = if setting.one_down { 2 * WARM_UP_TIME } else { WARM_UP_TIME };
     let load = ClientLoad {
         outstanding: setting.outstanding,
@@ -209,6 +209,7 @@ fn compute_results(
     // Each command must reach every other running replica once.
     let min_sent_bytes = commands * setting.command_bytes as f64 * (running_replicas - 1.0);
     let sent_bytes = (after.sent_bytes - before.sent_bytes) as f64;
+    // Figures per block refer to full blocks only.
     let per_block = |count: f64| if full_blocks > 0.0 { count / full_blocks } else { 0.0 };
     ConsensusBenchResults {
         replicas: setting.replicas,
@@ -224,6 +225,7 @@ fn compute_results(
         cores: (after.cpu_time - before.cpu_time).as_secs_f64() / seconds,
         flushes_per_block: per_block(syncs),
         peak_bytes: after.peak_bytes,
+        // The share of bytes that were sent beyond that minimum.
         wire_overhead: if min_sent_bytes > 0.0 { sent_bytes / min_sent_bytes - 1.0 } else { 0.0 },
         one_down: setting.one_down,
     }

@@ -63,6 +63,7 @@ struct BenchEngine {
 fn routes(engine: watch::Sender<BenchEngine>) -> Router {
     Router::new().fallback(async move |method: Method, uri: Uri, body: String| {
         engine.send_modify(|engine| {
+            // `requests` counts those in flight, and `most_requests` is its peak.
             engine.requests += 1;
             engine.most_requests = engine.most_requests.max(engine.requests);
         });

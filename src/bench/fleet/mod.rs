@@ -162,7 +162,8 @@ pub async fn run_scenarios(
         Box::pin(measure_steady_state(setting, name, port_range, shape, queues)).await.map(Some)
     };
 
-    // These idle clusters run in parallel, so each has its own port range: 0, 1 or 2.
+    // Three idle clusters: the baseline, one with twice the targets, and one with twice the policy instances.
+    // They run in parallel, so each has its own port range: 0, 1 or 2.
     let no_queues = 0;
     let (rest, more_targets, more_instances) = tokio::join!(
         steady_cost_if(is_needed(FleetScenario::Rest), "rest", 0, shape, no_queues),
@@ -176,6 +177,7 @@ pub async fn run_scenarios(
         show(&FleetBenchResults::Rest { targets, cost });
     }
 
+    // Two clusters with telemetry, of which one gets twice the series of the other.
     let full_queues_per_pool = 2;
     let half_queues_per_pool = 1;
     let (full_load, half_load) = tokio::join!(
@@ -220,6 +222,7 @@ async fn measure_plans(
     measures_doubling: bool,
     show: &mut impl FnMut(&FleetBenchResults),
 ) -> Result<Option<f64>, FleetError> {
+    // Each value of `first` selects a different set of pools, one in every `TARGETS_PER_PLAN`.
     let pools = |first| (first..setting.targets).step_by(TARGETS_PER_PLAN);
     let shape = FleetSize::with_pool_count(setting.targets);
     let port_range = 0;

@@ -66,17 +66,17 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
         FleetSize::with_pool_count(setting.targets),
         async |fleet| {
             let sizes = record_sizes(setting, fleet).await?;
-            let (from, before) = sizes[0];
-            let (to, after) = sizes[sizes.len() - 1];
+            let (first_window, bytes_before) = sizes[0];
+            let (last_window, bytes_after) = sizes[sizes.len() - 1];
             // A rate needs two different windows, and would be too low if any window lacked series.
             let is_incomplete = |window| !fleet.events.has_series(WindowIndex::new(window), series);
-            if from == to || (from..=to).any(is_incomplete) {
+            if first_window == last_window || (first_window..=last_window).any(is_incomplete) {
                 return Err(FleetError::Behind { series });
             }
+            let elapsed_ms = WINDOW_LENGTH.times(last_window - first_window).as_millis().cast_signed();
             Ok(DatabaseGrowth {
                 series,
-                bytes_per_day: (after - before) * MILLIS_PER_DAY
-                    / WINDOW_LENGTH.times(to - from).as_millis().cast_signed(),
+                bytes_per_day: (bytes_after - bytes_before) * MILLIS_PER_DAY / elapsed_ms,
                 most_bytes: StorageBudget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
             })
         },

@@ -45,7 +45,8 @@ impl UsageMeter {
         Ok(Self { started: wall_clock(), usage: fleet.resource_usage()? })
     }
 
-    /// Returns the replicas' resource usage since the meter was started.
+    /// Returns the mean CPU time of a replica since the meter was started, and the highest peak memory of
+    /// any.
     fn read(&self, fleet: &FleetCluster) -> Result<ReplicaCost, FleetError> {
         let now = wall_clock();
         let after = fleet.resource_usage()?;
@@ -82,8 +83,8 @@ pub(super) async fn measure_steady_state(
     let unselected_bodies = RequestBodies::with_request_count((posted - selected) / POINTS_PER_REQUEST);
     let mut bodies = unselected_bodies.concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
     FleetCluster::measure_on_new_cluster(setting, name, port_range, shape, async |fleet| {
-        // Warm up first. A window is analyzed during the next one, so one window passes unmeasured. With
-        // series, a second one does, because their first window costs more than later ones.
+        // A window is analyzed during the next one, so the warm-up takes at least one window. With series, it
+        // takes two, because their first window costs more than later ones.
         let first = FleetCluster::next_window().index();
         let warm_up_windows = if selected == 0 { 1 } else { 2 };
         let begin = first + warm_up_windows;
