@@ -90,7 +90,7 @@ fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAge
             ("--simulated", true.to_string()),
         ],
         envelopes: [(id.clone(), agent_dir.join("envelopes"))].into(),
-        ready: "started",
+        ready: "started", // The event that this agent emits once it is ready.
     }
 }
 

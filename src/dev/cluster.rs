@@ -140,7 +140,7 @@ pub struct ReadyInfo {
 pub struct DevCluster {
     directory: DevDirectory,
     layout: ClusterLayout,
-    plan: DevSettings,
+    settings: DevSettings,
     config: DevConfig,
     postgres: Option<PrivatePostgres>,
     children: Vec<Child>,
@@ -160,22 +160,23 @@ impl DevCluster {
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Self, DevError> {
         let layout = ClusterLayout::new(directory.path().to_owned());
-        let ResolvedDevSettings { plan, is_created } = DevSettings::resolve(directory.path(), &config.asked)?;
+        let ResolvedDevSettings { settings, is_created } =
+            DevSettings::resolve(directory.path(), &config.asked)?;
         // A new cluster needs its policies, and an existing one has an ID. Exactly one of the two is set.
-        let new_policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
-        let cluster_id = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
+        let new_policies = if is_created { None } else { Some(read_policies(settings.policy.as_deref())?) };
+        let cluster_id = if is_created { Some(check_existing_cluster(&layout, &settings)?) } else { None };
         let killed = leftovers::wait_for_orphans(directory.path()).await;
         if killed > 0 {
             show(DevClusterUpdate::Step(format!(
                 "killed {killed} processes from an earlier run that did not exit"
             )));
         }
-        ports::check_ports_free(plan.addresses(), plan.base_port, plan.otlp_port)?;
+        ports::check_ports_free(settings.addresses(), settings.base_port, settings.otlp_port)?;
         let (event_sender, event_receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut started = Self {
             directory,
             layout,
-            plan,
+            settings,
             config,
             postgres: None,
             children: Vec::new(),
@@ -203,12 +204,12 @@ impl DevCluster {
         mut interrupted: watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<ReadyInfo, DevError> {
-        if self.plan.database == DatabaseKind::Private {
+        if self.settings.database == DatabaseKind::Private {
             show(DevClusterUpdate::Step("starting a private Postgres".to_owned()));
             self.postgres = Some(PrivatePostgres::start(&self.directory.path().join("postgres")).await?);
         }
         let urls = self.database_urls().await?;
-        for (index, url) in (0..self.plan.replicas).zip(&urls) {
+        for (index, url) in (0..self.settings.replicas).zip(&urls) {
             ReplicaDatabase::from_url(index, url)?.ensure_usable(cluster_id).await?;
         }
         if *interrupted.borrow() {
@@ -216,13 +217,13 @@ impl DevCluster {
         }
 
         let genesis = self.write_files(new_policies, &urls, show)?;
-        let replicas = pluralize(self.plan.replicas.into(), "replica");
+        let replicas = pluralize(self.settings.replicas.into(), "replica");
         show(DevClusterUpdate::Step(format!("starting {replicas}")));
         let names = self.start_replicas()?;
         self.await_output(&event_json_fragment("ready"), names, &mut interrupted, show).await?;
-        let apis: Vec<String> = (0..self.plan.replicas)
+        let apis: Vec<String> = (0..self.settings.replicas)
             .map(|index| {
-                let (_, api) = self.plan.replica_addresses(index);
+                let (_, api) = self.settings.replica_addresses(index);
                 format!("http://{api}")
             })
             .collect();
@@ -239,7 +240,7 @@ impl DevCluster {
         let processes =
             self.children.iter().filter_map(|child| child.id().map(|id| (child.name.clone(), id))).collect();
         Ok(ReadyInfo {
-            otlp: format!("http://{}", self.plan.otlp_address()),
+            otlp: format!("http://{}", self.settings.otlp_address()),
             replicas: apis,
             processes,
             root: self.layout.root_path(),
@@ -258,7 +259,7 @@ impl DevCluster {
     /// from the file that an earlier run saved.
     async fn database_urls(&self) -> Result<Vec<String>, DevError> {
         let mut urls = Vec::new();
-        for index in 0..self.plan.replicas {
+        for index in 0..self.settings.replicas {
             urls.push(match (&self.postgres, &self.config.asked.database) {
                 (Some(postgres), _) => {
                     let name = format!("quorate_r{index}");
@@ -291,17 +292,17 @@ impl DevCluster {
         urls: &[String],
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Genesis, DevError> {
-        let Self { plan, layout, .. } = self;
-        plan.save(self.directory.path())?;
+        let Self { settings, layout, .. } = self;
+        settings.save(self.directory.path())?;
         for (index, url) in urls.iter().enumerate() {
             let path = layout.replica_dir(index).join(DATABASE_URL_FILE);
             std::fs::create_dir_all(layout.replica_dir(index))
                 .and_then(|()| replace_private_file(&path, format!("{url}\n").as_bytes()))
                 .map_err(|error| DevError::Write { path, error })?;
         }
-        let replicas: Vec<_> = (0..plan.replicas)
+        let replicas: Vec<_> = (0..settings.replicas)
             .map(|index| {
-                let (peer, http) = plan.replica_addresses(index);
+                let (peer, http) = settings.replica_addresses(index);
                 ReplicaLocation { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
             })
             .collect();
@@ -309,8 +310,8 @@ impl DevCluster {
         let Some(policies) = new_policies else {
             write_replica_files(layout, &replicas)?;
             let genesis = PolicyFile::read(&layout.genesis_path())?.genesis(&GenesisDefaults::default())?;
-            if let Some(path) = &plan.policy
-                && let Some(warning) = policy_change_warning(path, &genesis, plan.speed.parse()?)
+            if let Some(path) = &settings.policy
+                && let Some(warning) = policy_change_warning(path, &genesis, settings.speed.parse()?)
             {
                 show(DevClusterUpdate::Step(warning));
             }
@@ -321,7 +322,7 @@ impl DevCluster {
         let bootstrap = BootstrapConfig {
             folder: self.directory.path().to_owned(),
             policies,
-            speed: plan.speed.parse()?,
+            speed: settings.speed.parse()?,
             replicas,
             now,
         };
@@ -354,9 +355,10 @@ impl DevCluster {
         Ok(())
     }
 
+    /// Starts a process for each replica, and returns their names.
     fn start_replicas(&mut self) -> Result<BTreeSet<String>, DevError> {
         let mut names = BTreeSet::new();
-        for index in 0..self.plan.replicas {
+        for index in 0..self.settings.replicas {
             let name = ReplicaIndex::new(index).to_string();
             let mut arguments = to_strings(["-o", "jsonl", "run", "--config"]);
             arguments.push(self.layout.replica_config_path(index.into()).display().to_string());
@@ -369,7 +371,7 @@ impl DevCluster {
 
     fn start_relay(&mut self, apis: &[String]) -> Result<(), DevError> {
         let mut arguments = to_strings(["relay", "--listen"]);
-        arguments.push(self.plan.otlp_address().to_string());
+        arguments.push(self.settings.otlp_address().to_string());
         arguments.extend(self.config.grpc_port.map(|port| format!("--grpc-port={port}")));
         arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
         let named = apis.iter().enumerate().map(|(index, api)| format!("r{index}={api}"));
@@ -393,7 +395,8 @@ impl DevCluster {
         if !self.config.agents {
             return Ok(envelopes);
         }
-        for agent in agents_to_start(&self.layout, genesis, &format!("http://{}", self.plan.otlp_address()))?
+        for agent in
+            agents_to_start(&self.layout, genesis, &format!("http://{}", self.settings.otlp_address()))?
         {
             show(DevClusterUpdate::Step(format!("starting the agent for {}", agent.serves)));
             let mut arguments = to_strings(["-o", "jsonl", "agent", "run", "--root"]);
@@ -492,7 +495,7 @@ impl DevCluster {
 
     /// Describes a child's exit and how to restart it. Only a replica can be restarted on its own.
     fn exit_message(&mut self, name: &str) -> String {
-        let replica_config = (0..self.plan.replicas)
+        let replica_config = (0..self.settings.replicas)
             .find(|index| ReplicaIndex::new(*index).to_string() == name)
             .map(|index| self.layout.replica_config_path(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
@@ -571,18 +574,18 @@ fn read_policies(path: Option<&Path>) -> Result<PolicyFile, DevError> {
 
 /// Verifies the root, genesis and replica keys of an existing cluster before any process is started. Returns
 /// the cluster ID.
-fn check_existing_cluster(layout: &ClusterLayout, plan: &DevSettings) -> Result<Digest, DevError> {
+fn check_existing_cluster(layout: &ClusterLayout, settings: &DevSettings) -> Result<Digest, DevError> {
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
     let path = layout.root_path();
     let bytes = std::fs::read(&path).map_err(|error: io::Error| refused(path.clone(), error.to_string()))?;
     let root = VerifiedRoot::verify_first(&text_file::to_utf8(bytes))
         .map_err(|error| refused(path.clone(), error.to_string()))?;
     let committee = root.committee();
-    if committee.size().replicas() != usize::from(plan.replicas) {
+    if committee.size().replicas() != usize::from(settings.replicas) {
         let why = format!(
             "lists {} replicas, but dev.json specifies {}",
             committee.size().replicas(),
-            plan.replicas
+            settings.replicas
         );
         return Err(refused(path, why));
     }
@@ -591,7 +594,7 @@ fn check_existing_cluster(layout: &ClusterLayout, plan: &DevSettings) -> Result<
     if genesis.digest() != root.root().genesis {
         return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
-    for index in 0..plan.replicas {
+    for index in 0..settings.replicas {
         check_replica_key(layout, &root, index)?;
     }
     Ok(committee.cluster())

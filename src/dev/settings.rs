@@ -72,7 +72,7 @@ struct DevVersionHeader {
 /// The settings for a directory, and whether its cluster has been created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedDevSettings {
-    pub(crate) plan: DevSettings,
+    pub(crate) settings: DevSettings,
     /// Whether the root exists, which means that the cluster was fully created.
     pub(crate) is_created: bool,
 }
@@ -156,9 +156,9 @@ impl DevSettings {
             // A cluster has run here and lost its root, so a new one must not be created on top of it.
             return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
         }
-        let plan = Self::merge_with_options(saved, asked);
-        plan.check_ports()?;
-        Ok(ResolvedDevSettings { plan, is_created })
+        let settings = Self::merge_with_options(saved, asked);
+        settings.check_ports()?;
+        Ok(ResolvedDevSettings { settings, is_created })
     }
 
     /// Refuses another base port after the first epoch, because later roots contain the replicas' addresses.
@@ -169,6 +169,7 @@ impl DevSettings {
         asked: &DevOptions,
     ) -> Result<(), DevSettingsError> {
         let moves_ports = asked.base_port.is_some_and(|port| port != self.base_port);
+        // A replica keeps what it needs of a finished epoch under `ended-EPOCH`.
         let has_first_epoch_ended = || any_replica_has_file(layout, "ended-1");
         if moves_ports && has_first_epoch_ended() {
             return Err(DevSettingsError::PortsInRoot {
@@ -328,8 +329,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let asked = DevOptions { replicas: Some(5), speed: Some("20".to_owned()), ..DevOptions::default() };
         let made = resolve_settings(directory.path(), &asked).expect("the directory is new");
-        assert!(!made.is_created && made.plan.replicas == 5 && made.plan.otlp_port == 4318);
-        made.plan.save(directory.path()).expect("the directory exists");
+        assert!(!made.is_created && made.settings.replicas == 5 && made.settings.otlp_port == 4318);
+        made.settings.save(directory.path()).expect("the directory exists");
         fs::write(directory.path().join("root.json"), "").expect("the directory exists");
 
         let again = resolve_settings(directory.path(), &DevOptions::default()).expect("resumed");
@@ -338,7 +339,10 @@ mod tests {
             directory.path(),
             &DevOptions { base_port: Some(9100), ..DevOptions::default() },
         );
-        assert_eq!(moved.expect("ports may change").plan, DevSettings { base_port: 9100, ..made.plan });
+        assert_eq!(
+            moved.expect("ports may change").settings,
+            DevSettings { base_port: 9100, ..made.settings }
+        );
         let replica = super::ClusterLayout::new(directory.path().to_owned()).replica_dir(0);
         fs::create_dir_all(&replica).and_then(|()| fs::write(replica.join("ended-1"), "")).expect("writable");
         let moved = DevOptions { base_port: Some(9100), ..DevOptions::default() };
@@ -365,28 +369,29 @@ mod tests {
     fn an_interrupted_bootstrap_can_be_repeated_with_any_flags() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let asked = DevOptions { replicas: Some(7), policy: Some("my.toml".into()), ..DevOptions::default() };
-        let made = resolve_settings(directory.path(), &asked).expect("the directory is new").plan;
+        let made = resolve_settings(directory.path(), &asked).expect("the directory is new").settings;
         made.save(directory.path()).expect("the directory exists");
         let again = resolve_settings(directory.path(), &DevOptions::default())
             .expect("the cluster is not created yet");
-        assert_eq!(again, ResolvedDevSettings { plan: made, is_created: false });
+        assert_eq!(again, ResolvedDevSettings { settings: made, is_created: false });
         let other =
             resolve_settings(directory.path(), &DevOptions { replicas: Some(1), ..DevOptions::default() });
-        assert_eq!(other.expect("nothing depends on it yet").plan.replicas, 1);
+        assert_eq!(other.expect("nothing depends on it yet").settings.replicas, 1);
     }
 
     #[test]
     fn incompatible_directories_are_rejected_with_a_suggested_fix() {
-        let plan = r#"{"version":2,"made_by":"0.1.0","replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1","database":"private","policy":null}"#;
+        let settings = r#"{"version":2,"made_by":"0.1.0","replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1","database":"private","policy":null}"#;
         let old = r#"{"version":1,"replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1"}"#;
-        let newer = plan.replace(":2,", ":3,").replace("0.1.0", "9.9.9").replace("null", "null,\"more\":1");
+        let newer =
+            settings.replace(":2,", ":3,").replace("0.1.0", "9.9.9").replace("null", "null,\"more\":1");
         let rows: &[(&[(&str, &str)], &str)] = &[
             (&[("dev.json", old)], "quorate of an earlier version (directory format 1)"),
             (&[("dev.json", &newer)], "created by quorate 9.9.9 (directory format 3)"),
-            (&[("dev.json", &plan[..30])], "dev.json: damaged: EOF"),
-            (&[("dev.json", &plan.replace("speed", "sped"))], "dev.json: damaged: unknown field `sped`"),
+            (&[("dev.json", &settings[..30])], "dev.json: damaged: EOF"),
+            (&[("dev.json", &settings.replace("speed", "sped"))], "dev.json: damaged: unknown field `sped`"),
             (&[("root.json", "")], "that `quorate dev` did not create (no dev.json)"),
-            (&[("dev.json", plan), ("replicas/r0/journal", "")], "but root.json is missing; restore it"),
+            (&[("dev.json", settings), ("replicas/r0/journal", "")], "but root.json is missing; restore it"),
         ];
         for (files, words) in rows {
             let directory = tempfile::tempdir().expect("a temporary directory");
@@ -422,9 +427,9 @@ mod tests {
         let database = "postgres://me@host/quorate_{replica}".parse().ok();
         let made = resolve_settings(directory.path(), &DevOptions { database, ..DevOptions::default() })
             .expect("the directory is new");
-        made.plan.save(directory.path()).expect("the directory exists");
+        made.settings.save(directory.path()).expect("the directory exists");
         let again = resolve_settings(directory.path(), &DevOptions::default())
             .expect("the directory has saved settings");
-        assert_eq!(again.plan.database, DatabaseKind::External);
+        assert_eq!(again.settings.database, DatabaseKind::External);
     }
 }

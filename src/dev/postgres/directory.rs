@@ -120,6 +120,7 @@ impl PostgresDirectory {
     pub(super) async fn stop_orphan(&self, binaries: &PostgresBinaries) -> Result<(), PostgresError> {
         let pid_file = self.cluster.join("postmaster.pid");
         let text = fs::read_to_string(&pid_file).unwrap_or_default();
+        // The file's first line is the server's PID.
         let pid = text.lines().next().unwrap_or_default().trim().to_owned();
         // The PID may have been reused. It is still the server's if its working directory is the data
         // directory.
@@ -191,6 +192,7 @@ impl PostgresDirectory {
             DataLifetime::Persistent => "fsync=on",
             DataLifetime::Temporary => "fsync=off",
         };
+        // The server is private and small: it opens no TCP port, and writes no WAL for replication.
         let settings = [
             fsync,
             "listen_addresses=",
