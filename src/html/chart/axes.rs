@@ -67,6 +67,7 @@ impl TimeAxis {
             HALF_DAY_MS..DAY_MS => 5..16,     // 03-01 03:00
             _ => 0..10,                       // 2026-03-01
         };
+        // Every second label gets the class `odd`, so that the style sheet can hide it on a narrow screen.
         html! {
             svg.times height="20" aria-hidden="true" {
                 line.axis x1="0" x2="100%" y1="0.5" y2="0.5" {}

@@ -132,6 +132,7 @@ fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, ax
     }
 }
 
+/// Returns a point's tooltip: its value, its range unless the value is exact, and its time.
 fn describe_point(Point { at, low, median, high }: &Point) -> String {
     let range = match (low.is_finite(), high.is_finite()) {
         // An exact value has no range.
