@@ -133,6 +133,8 @@ impl<'t> CsvTable<'t> {
     pub fn parse(bytes: &'t [u8], wanted: &[&str], unnamed: &[&str]) -> Result<Self, TableError> {
         let (text, declared_separator) = text::decode(bytes)?;
         let separators = declared_separator.as_ref().map_or(SEPARATORS.as_slice(), std::slice::from_ref);
+        // Rows of titles may precede the header, so search for it: first by the wanted names, and then by a
+        // time in the row below.
         let found = find_header_with_columns(&text, separators, wanted)
             .or_else(|| find_header_above_time(&text, separators));
         let (separator, header) = match found {
@@ -393,7 +395,8 @@ impl CsvRow<'_> {
         self.resolve_number(column, text, number).map(Some)
     }
 
-    /// Resolves an ambiguous number by the decimal mark that its column uses.
+    /// Returns the digits of `number`, which was parsed from `text`. An ambiguous one, such as `1,990`, is a
+    /// fraction if its mark is the decimal mark of its column, and otherwise a whole number.
     fn resolve_number(&self, column: usize, text: &str, number: ParsedNumber) -> Result<String, TableError> {
         match number {
             ParsedNumber::Unambiguous { digits, .. } => Ok(digits),
@@ -422,6 +425,7 @@ impl CsvRow<'_> {
         let CsvTable { header, .. } = self.table;
         let written = header.time_text(&self.cells);
         let refuse = |why: String| self.build_error(Some(header.time), why);
+        // A number is a Unix timestamp, and anything else must be a date.
         let at = if let Some(number) = number::parse(&written) {
             let digits = self.resolve_number(header.time, &written, number)?;
             if time::is_serial_date(&digits) && self.table.has_serial_dates() {

@@ -42,6 +42,7 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
     let unambiguous = |digits: String, decimal| {
         Some(ParsedNumber::Unambiguous { digits: format!("{sign}{digits}{exponent}"), decimal })
     };
+    // Only the last point or comma can be the decimal mark.
     let Some(last_mark_index) = number.rfind(['.', ',']) else {
         return unambiguous(strip_grouping(number)?, None);
     };
@@ -59,9 +60,9 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
         return None;
     }
     if exponent.is_empty() && may_be_thousands(whole, fraction) {
-        let whole = format!("{sign}{digits}{fraction}");
-        let fraction = format!("{sign}{digits}.{fraction}");
-        return Some(ParsedNumber::Ambiguous { mark, whole, fraction });
+        let as_integer = format!("{sign}{digits}{fraction}");
+        let as_fraction = format!("{sign}{digits}.{fraction}");
+        return Some(ParsedNumber::Ambiguous { mark, whole: as_integer, fraction: as_fraction });
     }
     unambiguous(format!("{digits}.{fraction}"), Some(mark))
 }

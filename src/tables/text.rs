@@ -100,8 +100,9 @@ impl Iterator for CsvRecords<'_> {
             let skipped = line_breaks.matches('\n').count() as u64;
             // The parser accepts an unclosed quote, and then reads the rest of the file as one row.
             let is_last = offset(self.reader.position().byte()) == self.text.len();
-            let has_unclosed_quote =
-                is_last && row.trim_end().contains('\n') && row.matches('"').count() % 2 == 1;
+            let spans_lines = || row.trim_end().contains('\n');
+            let has_odd_quotes = || row.matches('"').count() % 2 == 1;
+            let has_unclosed_quote = is_last && spans_lines() && has_odd_quotes();
             return Some(CsvRecord { line: position.line() + skipped, cells, has_unclosed_quote });
         }
     }

@@ -48,13 +48,15 @@ const TIME_OF_DAY_FORMATS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p"
 /// Parses a date in or after 1970, with an optional time of day and UTC offset.
 pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     const KEY_FOR_ANY_LETTER: char = '0';
+    // The first character that is no digit selects the formats. All letters, as in a month's name, share one
+    // key. That key is a digit, so no real separator equals it.
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
-    // The first character that is no digit selects the formats.
     let mark = if mark.is_alphabetic() { KEY_FOR_ANY_LETTER } else { mark };
     let (_, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
     if let Some(moment) = forms.iter().find_map(|form| parse_with_format(form, text)) {
         return Some(ParsedDate::Unambiguous(moment.at));
     }
+    // A date that does not start with its year can have the day or the month first, so try both.
     let (_, day_first, month_first) = AMBIGUOUS_DATE_FORMATS.iter().find(|(first, ..)| *first == mark)?;
     match (parse_with_format(day_first, text), parse_with_format(month_first, text)) {
         // The day equals the month, so the order does not matter.
@@ -75,6 +77,7 @@ fn parse_with_format(form: &str, text: &str) -> Option<DateInterpretation> {
     let (time, offset) = if rest.is_empty() {
         (civil::Time::midnight(), Offset::UTC)
     } else {
+        // The time follows a space or a `T`, which may come after a comma.
         let clock = rest.strip_prefix(',').unwrap_or(rest).strip_prefix([' ', 'T', 't'])?;
         parse_time_of_day(clock)?
     };
