@@ -53,7 +53,8 @@ impl GaugePremise {
             // A threshold that cannot be parsed proves nothing.
             return false;
         };
-        // Both tests are needed, because `until` may equal the threshold.
+        // The symptom starts at `threshold` and ends at `until`. The two may be equal, and a value that is
+        // exactly on them still starts it, so both tests are needed.
         if self.is_above {
             value.high <= until && value.high < threshold
         } else {

@@ -53,8 +53,9 @@ pub enum KeyDenial {
     Suspended(String),
 }
 
-/// Wraps the routes in the key check. `look_up` returns the current role of a key. Its flag is set for
-/// telemetry routes, and decides the role of a key that is both an agent's and a relay's.
+/// Wraps the routes in the key check. `look_up` returns the current role of a key. Its second argument is
+/// whether the request is for a telemetry route, which decides the role of a key that is both an agent's and
+/// a relay's.
 pub fn protect_routes(
     routes: Router,
     cluster: Digest,
@@ -151,6 +152,7 @@ fn role_and_scope(holder: &KeyHolder, path: &str) -> (&'static str, TokenScope) 
     }
 }
 
+/// Converts the reason why a key has no role into the refusal that its client receives.
 fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {
     match denial {
         KeyDenial::Unknown => Refusal::new(

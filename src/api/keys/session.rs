@@ -56,9 +56,11 @@ impl SessionGrant {
             Some((grant, holder))
         };
         let (grant, holder) = decode().ok_or("the Authorization header is not a signed session grant")?;
+        let has_expired = grant.expires_at < now;
+        let lasts_too_long = now.plus(MAX_SESSION_LIFETIME) < grant.expires_at;
         if grant.cluster != cluster || grant.session != peer.id() {
             Err("the session grant is for another cluster or another connection's key")
-        } else if grant.expires_at < now || now.plus(MAX_SESSION_LIFETIME) < grant.expires_at {
+        } else if has_expired || lasts_too_long {
             Err("the session grant has expired or lasts too long; check this machine's clock")
         } else {
             Ok(holder)

@@ -123,7 +123,8 @@ pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     if is_level_explained {
         return problems;
     }
-    // The status lacks the parameters for judging late or empty windows, so those must be the cause.
+    // The replica reports a worse level than these problems explain. Late or empty windows must be the cause,
+    // because they are the faults that cannot be judged here without the cluster's timing parameters.
     let (kind, since) = match status.works {
         ServiceLevel::Full | ServiceLevel::Degraded => return problems,
         ServiceLevel::Blind => (ProblemKind::NoTelemetry, status.windows.without_series_since_ms),
@@ -155,6 +156,7 @@ fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
 fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
     let mut faults = own_faults(status);
     let is_working = |peer: &&PeerStatus| peer.connected && !peer.not_voting;
+    // The margin's `failures` is the number of further replicas that may fail.
     let can_lose_a_replica = status.margin.as_ref().is_some_and(|margin| margin.failures > 0);
     let absent = status.peers.iter().filter(|peer| !is_working(peer));
     faults.extend(absent.map(|peer| peer_fault(peer, context.operators, can_lose_a_replica)));
@@ -164,6 +166,7 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
     for row in &status.targets {
         add_target_faults(row, context, &mut faults);
     }
+    // These stops belong to no current target, so the loop above has not seen them.
     for (target, stops) in &context.removed.stops {
         // A stand-in is the name under which a whole pattern is stopped.
         let note = if is_stand_in(target) {
@@ -199,10 +202,12 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
         faults.push(own(ProblemKind::Alarm, "it refuses a recovery root").details([detail.clone()]));
     }
     // A dependency with a scheduled retry is failing. The database is already a reason for not being ready.
-    let failing = status.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
-    faults.extend(
-        failing.map(|edge| own(ProblemKind::ExportFailing, &edge.name).details(edge.trouble.clone())),
-    );
+    for dependency in &status.edges {
+        if dependency.next_try_ms.is_some() && dependency.name != "database" {
+            faults
+                .push(own(ProblemKind::ExportFailing, &dependency.name).details(dependency.trouble.clone()));
+        }
+    }
     let warnings = status.vitals.iter().filter_map(|vital| vital.warning.as_ref());
     faults.extend(warnings.map(|warning| own(ProblemKind::Declining, warning)));
     faults.extend(disk_fault(status));
@@ -331,10 +336,12 @@ fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
 fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
     // The agreed time is zero until the first report has been ordered.
     let now = status.agreed_time_ms;
+    let has_agreed_time = now != UnixMillis::ZERO;
+    // `since` is zero for an item that has already expired, so that is included.
     let soon = status
         .expires
         .iter()
-        .filter(move |expiry| now != UnixMillis::ZERO && expiry.at_ms.since(now) <= EXPIRY_WARNING);
+        .filter(move |expiry| has_agreed_time && expiry.at_ms.since(now) <= EXPIRY_WARNING);
     soon.map(move |expiry| {
         // All replicas share the root. The other items are listed for each replica.
         let subject =
@@ -396,6 +403,8 @@ fn data_gap_fault(subject: Subject, gap: &DataGapStatus) -> Fault {
     fault.next(format!("start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"))
 }
 
+/// Adds the faults that one target's status shows, such as a silent agent or an overdue plan, and one for
+/// each of its stops.
 fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mut Vec<Fault>) {
     let facts = TargetFacts {
         target: &row.target,
@@ -411,7 +420,7 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
     faults.extend(row.stopped_by.iter().map(|stop| stop_fault(&row.target, stop, "")));
 }
 
-/// Returns the note for one stop of a target. `note` is appended to its cause.
+/// Returns the fault that reports one stop of a target. `note` is appended to its cause.
 fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
     let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
     let cause = format!("by {}{details}{note}", stop.operator);

@@ -123,6 +123,8 @@ impl Margin {
 
 impl fmt::Display for Margin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // `failures` and `liars` are how many more replicas may stop or turn Byzantine. A negative number
+        // means that the limit is already exceeded.
         let Self { failures, liars, missing, critical_replicas, critical_owners, .. } = self;
         match failures {
             ..0 => f.write_str("the quorum is lost")?,

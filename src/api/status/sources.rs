@@ -90,6 +90,8 @@ impl SourceStatus {
         statuses
     }
 
+    /// Converts the monitor's counts for a source to its status. `source` is `None` for the entry that all
+    /// unlisted sources share.
     fn from_counts(source: Option<&SourceId>, counts: &SourceCounts) -> Self {
         let refused = counts.refused.iter().map(|(reason, points)| (reason.to_string(), *points));
         Self {

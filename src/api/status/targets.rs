@@ -76,6 +76,7 @@ pub struct TargetStatus {
 }
 
 impl TargetStatus {
+    /// Returns the status of a target that has no plan, stop or report from its agent yet.
     #[must_use]
     #[doc(hidden)]
     pub fn new_without_plan(target: &Target) -> Self {
@@ -144,6 +145,8 @@ impl AdviceStatus {
     /// Converts the record of a policy's shadow-mode plans to its status.
     #[must_use]
     pub fn from_record(policy: &str, record: &AdviceRecord) -> Self {
+        // `standing` is the plan that the policy still proposes. The others count the outcomes of earlier
+        // ones.
         let AdviceRecord { standing, needless, regretted, unknown } = record;
         let standing = standing.as_ref().map(|standing| PendingAdviceStatus {
             seq: standing.seq,
@@ -225,7 +228,7 @@ impl StopStatus {
     pub fn new(by: KeyId, stop: OperatorStop, details: StopDetails, operators: &Operators) -> Self {
         let operator = match operators.find_by_key(by) {
             Some(operator) => operator.name.clone(),
-            // FOLD-N8: a recovery stops targets in the name of the zero key.
+            // A recovery from a lost quorum stops targets in the name of the zero key (FOLD-N8).
             None if by == KeyId::ZERO => "a lost quorum".to_owned(),
             None => by.to_string(),
         };

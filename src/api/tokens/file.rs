@@ -80,7 +80,7 @@ pub fn parse_tokens(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError>
             "its version is {}, but this program supports only version {FILE_FORMAT_VERSION}",
             text.version
         );
-        return Err(malformed(1, 1, why));
+        return Err(malformed(1, 1, why)); // The position is unknown, so report the start of the file.
     }
     if text.tokens.len() > MAX_TOKENS {
         return Err(TokenFileError::TooMany(path.to_owned()));

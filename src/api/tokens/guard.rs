@@ -49,6 +49,8 @@ enum PathAccess {
 }
 
 impl PathAccess {
+    /// Returns what a request for `path` needs: no token, or a token with one of certain scopes. A telemetry
+    /// path also gives its protocol, which decides the format of an error response.
     fn for_path(path: &str) -> Self {
         if let Some(protocol) =
             IngestProtocol::ALL.into_iter().find(|protocol| protocol.paths().contains(&path))
