@@ -230,12 +230,12 @@ pub fn create_cluster_with_peers(
 
     let size = CommitteeSize::new(bootstrap.replicas.len())?;
     // There is one owner and one operator for each replica.
-    let load_keys = |path_of: &dyn Fn(usize) -> PathBuf| -> Result<Vec<SecretKey>, _> {
+    let load_or_generate_keys = |path_of: &dyn Fn(usize) -> PathBuf| -> Result<Vec<SecretKey>, _> {
         (0..bootstrap.replicas.len()).map(|index| load_or_generate_key(&path_of(index))).collect()
     };
-    let replicas = load_keys(&|index| layout.replica_dir(index).join("replica.key"))?;
-    let owners = load_keys(&|index| layout.owner_key_path(index))?;
-    let operators = load_keys(&|index| layout.operator_key_path(index))?;
+    let replicas = load_or_generate_keys(&|index| layout.replica_dir(index).join("replica.key"))?;
+    let owners = load_or_generate_keys(&|index| layout.owner_key_path(index))?;
+    let operators = load_or_generate_keys(&|index| layout.operator_key_path(index))?;
 
     let shared_agent_key = match agent_keys {
         AgentKeys::Shared => Some(load_or_generate_key(&layout.shared_agent_key_path())?),
@@ -258,12 +258,7 @@ pub fn create_cluster_with_peers(
 
     let keys = BootstrapKeys { replicas: &replicas, owners: &owners, operators: &operators };
     let root = build_first_root(keys, &genesis, size, bootstrap.now);
-    // Each owner adds its signature to the same envelope.
-    let mut envelope = None;
-    for owner in &owners {
-        envelope = Some(root.sign(envelope.as_ref(), owner)?);
-    }
-    let envelope = envelope.map_or_else(Vec::new, |envelope| envelope.to_json());
+    let envelope = sign_by_all_owners(&root, &owners)?;
     let root = VerifiedRoot::verify_first(&envelope)?;
     root.check_genesis(&genesis)?;
 
@@ -286,8 +281,19 @@ fn listening_addresses(replicas: &[ReplicaLocation]) -> Vec<String> {
     replicas.iter().map(|replica| replica.peer.to_string()).collect()
 }
 
+/// Returns the JSON of an envelope that contains the root and the signature of every owner.
+fn sign_by_all_owners(root: &Root, owners: &[SecretKey]) -> Result<Vec<u8>, BootstrapError> {
+    let mut envelope = None;
+    for owner in owners {
+        envelope = Some(root.sign(envelope.as_ref(), owner)?);
+    }
+    Ok(envelope.map_or_else(Vec::new, |envelope| envelope.to_json()))
+}
+
 /// Writes the replicas' directories. Each gets a copy of the root and the genesis, so that it can be moved to
 /// another machine.
+///
+/// `root` is the JSON text of the signed root.
 fn write_directories(
     layout: &ClusterLayout,
     replicas: &[ReplicaLocation],
@@ -397,6 +403,7 @@ impl ReplicaFile<'_> {
     /// Writes `replica.toml` into `directory`.
     pub fn write(&self, directory: &Path) -> Result<(), BootstrapError> {
         let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
+        // `cluster` is the path prefix of the directory that has the root and the genesis.
         let keys = ReplicaKeys {
             data_dir: ".",
             key_file: "replica.key",

@@ -49,6 +49,7 @@ impl CoverageReport {
         for template in genesis.templates() {
             let name = &template.policy.name;
             let covered = covered_targets(genesis, name);
+            // Without a previous genesis, nothing counts as gained or lost.
             let covered_before =
                 before.map_or_else(|| covered.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = covered.difference(&covered_before).copied().cloned().collect();
@@ -189,10 +190,10 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         warnings.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
 
-    let excludes_nothing = |pattern: &&String| match TargetId::new(*pattern) {
+    let excludes_nothing = |exception: &&String| match TargetId::new(*exception) {
         // A valid ID has no wildcard, so a lookup is enough.
         Ok(id) => !matched.contains(&id),
-        Err(_) => !matched.iter().any(|id| matches_glob(pattern, id)),
+        Err(_) => !matched.iter().any(|id| matches_glob(exception, id)),
     };
     let unused_exceptions = format_truncated_names(
         each.except.iter().filter(excludes_nothing).filter(|glob| !may_get_members(glob)),
@@ -243,6 +244,7 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         let (policy, _) = declared[*index];
         policy
     };
+    // The key is a set of competing policies, by their positions in `declared`. Each set gets one warning.
     let mut targets_by_rivals: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
     for (target, policies) in changing_policies_by_target(genesis) {
         // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.

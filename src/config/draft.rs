@@ -396,10 +396,9 @@ impl Draft {
                 relay.sources.iter().map(|source| format!("the relay of {source} {}", short(&relay.ed25519))),
             );
         }
-        let agents = genesis.targets.iter().map(|target| (target.id.as_str(), target.agent));
-        for (name, key) in
-            agents.chain(genesis.patterns().iter().map(|pattern| (pattern.name(), pattern.agent)))
-        {
+        let target_agents = genesis.targets.iter().map(|target| (target.id.as_str(), target.agent));
+        let pattern_agents = genesis.patterns().iter().map(|pattern| (pattern.name(), pattern.agent));
+        for (name, key) in target_agents.chain(pattern_agents) {
             entries.insert(format!("the agent of {name} {}", short(&Digest::from_bytes(key.to_bytes()))));
         }
         entries

@@ -167,6 +167,7 @@ fn parse_one_key(lines: &[&str]) -> Result<Digest, KeyTextError> {
     // In every base64 form, the key is the last 32 bytes.
     let decoded = STANDARD.decode(&encoded).unwrap_or_default();
     let key: &[u8; 32] = decoded.last_chunk().ok_or(KeyTextError::Malformed)?;
+    // Accept only the bare key, or the key with the header of OpenSSH or of PEM.
     let is_known_form = decoded == *key || decoded == ssh_blob(key) || decoded == [SPKI_PREFIX, key].concat();
     if is_known_form { Ok(Digest::from_bytes(*key)) } else { Err(KeyTextError::Malformed) }
 }

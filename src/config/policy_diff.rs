@@ -114,6 +114,7 @@ impl PolicyDiffEntry {
         let mut common = self.clone();
         let mut line = format!("  {} {}", self.kind.diff_symbol(), self.name);
         if self.table == "target" {
+            // Without its name, the entry is equal for all targets that change in the same way.
             common.name.clear();
             common.keys.remove("id");
             // New targets from one table usually differ only in their labels, pool sizes and state series.
@@ -121,7 +122,7 @@ impl PolicyDiffEntry {
                 self.kind == DifferenceKind::Added
                     && (key.starts_with("labels.") || key.starts_with("pool.") || key == "seen")
             };
-            for (key, (_, value)) in common.keys.extract_if(.., |key, _| is_specific(key)) {
+            for (key, (_old, value)) in common.keys.extract_if(.., |key, _| is_specific(key)) {
                 line += &format!("  {key} = {}", value.unwrap_or_default());
             }
         }
@@ -191,11 +192,12 @@ fn rows_that_become_members(before: &Genesis, after: &Genesis) -> FlattenedEntri
     }
     // Format the members through a temporary genesis, and then drop its other tables, such as `[cycle]`.
     let mut entries = flatten_entries(&Genesis::new(after.rules, after.parameters, rows, Vec::new()));
-    entries.retain(|entry, keys| {
-        let Some(pattern) = pattern_names.remove(entry) else { return false };
-        keys.insert("pattern".to_owned(), pattern);
-        true
-    });
+    entries.retain(|entry, _| pattern_names.contains_key(entry));
+    for (entry, keys) in &mut entries {
+        if let Some(pattern) = pattern_names.remove(entry) {
+            keys.insert("pattern".to_owned(), pattern);
+        }
+    }
     entries
 }
 

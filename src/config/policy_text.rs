@@ -94,10 +94,11 @@ fn render_with_targets(genesis: &Genesis, write_targets: impl Fn(&mut PolicyText
     }
     write_proposers(&mut lines, &genesis.governance);
     write_calendars(&mut lines, &genesis.governance);
-    // A brake's policies are omitted, because parsing generates them again from their goal.
-    for (policy, indices) in
-        genesis.declarations().filter(|(policy, _)| !matches!(policy.condition, Condition::Brake { .. }))
-    {
+    for (policy, indices) in genesis.declarations() {
+        // A brake's policies are omitted, because parsing generates them again from their goal.
+        if matches!(policy.condition, Condition::Brake { .. }) {
+            continue;
+        }
         // The action's keys depend on the kind of target. A template's first instance supplies that kind.
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
@@ -114,6 +115,7 @@ fn render_with_targets(genesis: &Genesis, write_targets: impl Fn(&mut PolicyText
     lines.text
 }
 
+/// Writes one `[[pattern]]` table.
 fn write_pattern(lines: &mut PolicyTextWriter, pattern: &Pattern) {
     lines.write_line("\n[[pattern]]");
     lines.write_key("target", pattern.name());
@@ -145,6 +147,7 @@ fn write_proposal_settings(lines: &mut PolicyTextWriter, proposals: &ProposalSet
     lines.write_key("verify_within", format_duration(proposals.verify_within));
 }
 
+/// Writes `[proposals]`, unless it has only defaults, and a `[[proposer]]` table for each proposer.
 fn write_proposers(lines: &mut PolicyTextWriter, Governance { proposals, proposers, .. }: &Governance) {
     if *proposals != ProposalSettings::default() {
         write_proposal_settings(lines, proposals);
@@ -362,10 +365,12 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         ));
     }
     let schedule = policy.calendar_condition();
+    // These conditions name their series themselves.
     let condition_has_series = matches!(condition, Condition::Expression { .. } | Condition::Failing(_))
         || matches!(condition, Condition::Goal(goal) if !goal.counts_arrivals);
-    // A calendar reads no series, and the other exceptions write their series inside the condition.
-    if !is_conservation && schedule.is_none() && !condition_has_series {
+    // A calendar reads no series, and `write_condition` writes those of a conservation check.
+    let needs_series_keys = schedule.is_none() && !is_conservation && !condition_has_series;
+    if needs_series_keys {
         lines.write_line(format_args!("series = {}", format_selector(&indicator.selector)));
         lines.write_key("statistic", indicator.statistic);
         lines.write_key("combine", indicator.combine);
@@ -502,6 +507,7 @@ fn format_counter(counter: &Indicator, filter: &LabelFilter) -> String {
     format!("{{ {} }}", keys.join(", "))
 }
 
+/// Formats the keys of a `when` table that select this detector, such as `unusual = "auto"`.
 fn format_detector(detection: &DetectorSpec) -> String {
     match detection {
         DetectorSpec::Novelty

@@ -483,6 +483,7 @@ enum PeersError {
     Empty,
 }
 
+/// Checks that there is at least one peer, and that each has the form `HOST:PORT` with a port other than 0.
 fn check_peers(peers: &[String]) -> Result<(), PeersError> {
     for peer in peers {
         let is_address = peer

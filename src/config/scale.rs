@@ -140,8 +140,9 @@ fn scale_action(action: &mut PolicyAction, activation_limit: Millis, speed: Repl
     for direction in [&mut action.controls.up, &mut action.controls.down] {
         direction.after_reversal = speed.scale_duration(direction.after_reversal);
     }
-    // A plan could never be applied if it expired before it can be logged, or before operators can
-    // approve it. Operators still work in real time.
+    // A plan could never be applied if it expired before it can be logged, or before operators can approve
+    // it, so both are minimums for the expiry. The first is twice the activation limit, but no more than the
+    // unscaled expiry. The second is not scaled, because operators still work in real time.
     let time_to_log = activation_limit.times(2).min(action.expiry);
     let time_to_approve = action.controls.approvals.within.plus(activation_limit);
     action.expiry = speed.scale_duration(action.expiry).max(time_to_log).max(time_to_approve);
@@ -154,10 +155,14 @@ fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     let with_floor =
         |duration: Millis, floor: Millis| speed.scale_duration(duration).max(floor.min(duration));
     let window = speed.scale_duration(parameters.window);
+    // `Parameters::check` requires a grace period of at most one window. It requires at least one window for
+    // `head_slot`, `activation_limit` and `longest_hold`.
     let grace = with_floor(parameters.grace, MIN_GRACE_PERIOD).min(window);
     let settle = with_floor(parameters.settle, MIN_SETTLE_TIME);
     let head_slot = speed.scale_duration(parameters.head_slot).max(window);
+    // The check requires grace + settle + one window here, so the second window is a margin.
     let min_valid_deadline = grace.plus(settle).plus(window.times(2));
+    // Agents must receive a new head well before the previous one becomes stale.
     let min_valid_stale_after = head_slot.times(3);
     Parameters {
         window,

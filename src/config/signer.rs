@@ -102,6 +102,8 @@ impl Signer {
             return Err(failed(why.to_owned()));
         }
 
+        // An OpenSSH public key starts with its algorithm's name, or with `AAAA` if it is only the base64
+        // part.
         let is_openssh_public_key =
             ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|start| first_line.starts_with(start));
         if is_openssh_public_key {

@@ -42,7 +42,7 @@ pub fn write_time_zones(
     let mut text = without_zone_tables(source.text);
     let mut names = BTreeSet::new();
     let newline = if source.text.contains("\r\n") { "\r\n" } else { "\n" };
-    // Round down to midnight UTC.
+    // The offsets start `PAST_COVERED` before now, rounded down to midnight UTC.
     let start = UnixMillis::new(now.minus(PAST_COVERED).as_millis() / DAY.as_millis() * DAY.as_millis());
     for CalendarZone { time_zone: name } in source.parse::<File>()?.calendar {
         // UTC needs no table, and any other zone needs only one.
@@ -139,9 +139,8 @@ pub(crate) fn zone_table(ZoneOffsets { name, offsets, until }: &ZoneOffsets) -> 
 #[must_use]
 pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (name, until) in
-        time_zone_ends(governance).into_iter().filter(|(_, until)| *until < now.plus(WARNING_PERIOD))
-    {
+    let ends_soon = |until: UnixMillis| until < now.plus(WARNING_PERIOD);
+    for (name, until) in time_zone_ends(governance).into_iter().filter(|(_, until)| ends_soon(*until)) {
         warnings.push(format!(
             "the offsets of time zone {name} end on {}; from then on, its freezes apply at all times, and its scheduled policies do not act; \
              extend them with `quorate policy zones FILE`",
@@ -161,7 +160,8 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
         };
         // The first difference can only be now, or at a later transition of either side.
         let changes = local.offsets.iter().chain(&in_file.offsets).map(|(from, _)| now.max(*from));
-        if let Some(at) = changes.filter(|at| local.offset_at(*at) != in_file.offset_at(*at)).min() {
+        let first_difference = changes.filter(|at| local.offset_at(*at) != in_file.offset_at(*at)).min();
+        if let Some(at) = first_difference {
             let [file_offset, local_offset] = [in_file, &local]
                 .map(|zone| zone.offset_at(at).map_or_else(|| "none".to_owned(), format_offset));
             warnings.push(format!(

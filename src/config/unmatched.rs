@@ -36,6 +36,8 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
     if let KnownObjects::Listed(listed) = known {
         objects.extend(listed);
     }
+    // An entry is a name or glob in an `except` or `freezes` list. If it overlaps a pattern, it may name a
+    // member, which the file does not list.
     let may_be_member = |entry: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(entry));
     let are_members_known = !matches!(known, KnownObjects::None);
     // Whether `objects` has every target that the entry could match.

@@ -9,6 +9,8 @@ use quorate_runtime::{config_file::ConfigError, http::client::is_confidential, t
 pub struct WebhookUrl(String);
 
 impl WebhookUrl {
+    /// Reads the URL from a file that contains nothing else. It must use TLS unless it points to this
+    /// machine, because the URL itself is the secret.
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let error = |message: String| ConfigError::for_whole_file(&path.display().to_string(), message);
         let text = text_file::read(path).map_err(|cause| error(format!("cannot be read: {cause}")))?;

@@ -51,6 +51,7 @@ impl ClosingEntry {
         let committee = before.committee();
         // Without a committed block, the checkpoint names the epoch's first block. If the epoch started
         // through consensus, only replicas can compute that block, so only the signature is verified here.
+        // The first epoch starts from the genesis instead, and a recovered one from its `origin`.
         let started_through_consensus = committee.origin().is_none() && epoch > Epoch::new(1);
         let is_checkpoint_unverifiable = started_through_consensus && !has_block(&closing.vote.checkpoint);
         let is_valid = if is_checkpoint_unverifiable {
@@ -135,7 +136,7 @@ pub(super) fn find_recovery_point(
     next: &[RootReplica],
 ) -> Result<Option<RecoveryPoint>, DraftError> {
     let closings: Vec<ClosingStatement> =
-        closed.iter().map(|text| text.decode_and_verify(before)).collect::<Result<_, _>>()?;
+        closed.iter().map(|entry| entry.decode_and_verify(before)).collect::<Result<_, _>>()?;
     check_closings_agree(&closings)?;
 
     let checkpoints = closings.iter().map(|closing| closing.vote.checkpoint);

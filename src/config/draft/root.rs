@@ -77,7 +77,7 @@ impl Draft {
         Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
-            v: 2,
+            v: 2, // The format of every root after the first.
             cluster: committee.cluster(),
             epoch: committee.epoch().next(),
             owner_threshold: self.signature_threshold(&owners)?,

@@ -79,6 +79,7 @@ pub(super) fn check_then_clause(
     let table_span = then.span();
     let then = then.into_inner();
     let named_target = then.target.as_ref().map(|id| find_target(id, targets.rows, source)).transpose()?;
+    // An error in a default has no key to point at, so it is reported at `target`, or else at the table.
     let error_span = then.target.as_ref().map_or(table_span.clone(), Spanned::span);
     if named_target.is_none() && policy.for_each.is_none() {
         return Err(source.error(table_span, "missing field `target`"));
@@ -244,6 +245,7 @@ fn check_change(
              tasks), `choose` (for a choice) or `notify = true` (for a notification target)";
         return Err(source.error(table_span, message));
     };
+    // `undo_manual_pause = true` lets a resume also undo a pause that a person made.
     match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
         None => Ok((change, span)),
         Some(_) if change == ActionKind::Resume => Ok((ActionKind::ResumeManualPause, span)),

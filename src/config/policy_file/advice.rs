@@ -60,7 +60,8 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     })
 }
 
-/// Returns whether a goal, or a policy that subtracts or sets slots, can shrink a pool against another policy.
+/// Returns whether a policy can shrink a pool: it is a goal, or it subtracts or sets slots, and neither
+/// shadow mode nor `down = false` prevents that.
 fn may_remove_slots(policy: &Policy) -> bool {
     let Some(action) = &policy.action else { return false };
     if policy.calendar_bound().is_some() {
@@ -99,6 +100,7 @@ fn filter_missing_from_completions<'a>(
     running: &Selector,
     completions: &Selector,
 ) -> Option<&'a str> {
+    // If the counter has a filter of its own, assume that this selects the pool in another way.
     let has_own_filter = selects_jobs_differently(completions, backlog);
     for (label, value) in &backlog.attributes {
         // A label that differs between the two gauges selects a job state, and not a pool.
@@ -126,7 +128,8 @@ fn selects_jobs_differently(completions: &Selector, backlog: &Selector) -> bool 
     has_own_source || has_own_label
 }
 
-/// Warns about a policy that selects series by a label that remote write drops.
+/// Warns about a policy that selects series by one of `ha_labels`. Those labels distinguish the servers of a
+/// high-availability Prometheus pair, and are dropped from the series of remote write.
 pub(super) fn dropped_label_warning(policy: &Policy, ha_labels: &BTreeSet<String>) -> Option<String> {
     let is_selected =
         |label: &&String| policy.selectors().iter().any(|selector| selector.attributes.contains_key(label));
@@ -345,9 +348,10 @@ fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> O
     };
     let own_inputs = inputs_of(policy);
     let changes_another_target = |other: &&Policy| {
-        let action_of = other.action.as_ref();
-        action_of.is_some_and(|other| other.target != action.target && other.change != ActionKind::Notify)
+        let Some(other_action) = &other.action else { return false };
+        other_action.target != action.target && other_action.change != ActionKind::Notify
     };
+    // A series that both policies read is taken as the sign that they react to the same load.
     all.iter().filter(changes_another_target).find_map(|other| {
         let shared_input = inputs_of(other)
             .into_iter()

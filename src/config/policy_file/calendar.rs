@@ -104,7 +104,8 @@ pub(super) fn check_calendars(
 pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl Iterator<Item = String> {
     let mut warnings = Vec::new();
     for (name, calendar) in calendars {
-        // Each end is a minute of the day.
+        // A one-off period ends at a minute since 1970. Convert that to a minute of the day, as weekly
+        // periods have.
         let one_off_ends =
             calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
         let mut ends = calendar.weekly.iter().map(|period| period.to).chain(one_off_ends);

@@ -62,6 +62,7 @@ impl<'a> CandidateValidator<'a> {
             return Some(DUPLICATE_ID_REASON);
         }
 
+        // Validate the table as if it defined only this candidate, with the candidate's size.
         let mut table = self.table.clone();
         if let Some(amount) = table.pool.as_mut().or(table.number.as_mut()) {
             amount.get_mut().initial = slots;
@@ -91,8 +92,8 @@ impl<'a> CandidateValidator<'a> {
         };
         match self.outline.check_fits_templates(&target) {
             Ok(()) => None,
-            // The table should have supplied the label, unless the resource's name had to be changed to form
-            // an ID. That too is an error in the file.
+            // A template needs a label that the table should have supplied. That too is an error in the file,
+            // and no reason to skip the candidate, unless its name had to be changed to form an ID.
             Err(misfit) if misfit.lacks_label && !is_renamed => None,
             Err(_) => Some(INCOMPATIBLE_TEMPLATE_REASON),
         }

@@ -37,6 +37,7 @@ pub(super) fn check_controls(
         fallback: then.fallback.as_ref().map(|text| check_fallback(text, kind, source)).transpose()?,
         ..PolicyControls::default()
     };
+    // The remaining controls apply only to pools and numbers.
     let (TargetKind::Pool { max_step: target_max_step, .. }
     | TargetKind::Number { max_step: target_max_step, .. }) = *kind
     else {
@@ -49,7 +50,7 @@ pub(super) fn check_controls(
     let dead_band_or_default = |own: &Option<Spanned<u32>>| {
         check_dead_band(own.as_ref().or(then.dead_band.as_ref()), max_step.unwrap_or(target_max_step), source)
     };
-    // `max` only ever lowers the target and `min` only raises it, so each disables the other direction.
+    // A calendar's `max` only ever lowers the target, so it disables `up`. Likewise, `min` disables `down`.
     Ok(PolicyControls {
         max_step,
         up: DirectionLimits {
@@ -136,6 +137,7 @@ fn check_dead_band(
     Ok(slots)
 }
 
+/// Returns the policy's own limit on plans per hour, which must not be 0, or `None` if it sets none.
 fn check_plans_per_hour(
     given: Option<&Spanned<u32>>,
     source: ConfigText<'_>,

@@ -88,6 +88,7 @@ fn current_key(
     if is_written_key_accepted {
         return written;
     }
+    // Otherwise, look for a key that every sibling accepts.
     let is_accepted_by_all = |key: &PublicKey| keys_per_sibling.iter().all(|keys| keys.contains(key));
     let common_keys = Vec::from_iter(candidates.iter().copied().filter(is_accepted_by_all));
     if let [only] = common_keys[..] {
@@ -103,10 +104,12 @@ impl Entry<'_> {
     /// cluster. A new one gets those that its siblings (the existing targets that it joins) have in common.
     fn inherit_owner_and_agent(self) {
         let Self { owner, agent, known: existing, siblings, .. } = self;
+        // The donors are the targets or patterns in the cluster from which this entry inherits.
         let donors = match existing {
             Some(existing) => {
-                // A table has one `agent`, but a row that was added after a key rotation started with the
-                // newer key. So a key that the entry merely shares with its table does not replace its own.
+                // A table has one `agent` for all its rows, but a row that was added after a key rotation has
+                // a newer key in the cluster. So if the file's key is one that the table's targets already
+                // have, it is no request for a change. Clear it, so that the entry keeps its own key below.
                 let is_table_key = siblings.distinct.iter().any(|sibling| Some(sibling.agent) == *agent);
                 if is_table_key {
                     *agent = None;

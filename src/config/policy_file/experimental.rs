@@ -75,6 +75,7 @@ fn with_inputs<'a>(policy: &'a Policy, by_name: &BTreeMap<&str, &'a Policy>) -> 
     found.into_values().collect()
 }
 
+/// Returns the experimental feature that this kind of condition belongs to, or `None` if it is stable.
 const fn condition_feature(condition: &Condition) -> Option<Feature> {
     match condition {
         // A capacity model is the older form of a goal.

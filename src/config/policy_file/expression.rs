@@ -83,8 +83,9 @@ pub(super) fn check_expression(
         compile_expression(text.get_ref(), &known).map_err(to_config_error)?;
     let offsets: Vec<usize> = offsets.into_iter().map(file_offset).collect();
     let expression = Expression::new(names, steps).map_err(|error| {
-        let index = offsets.get(error.at).copied().unwrap_or(span.start);
-        source.error(index..span.end, error.why)
+        // Here, `at` is the index of the invalid step, and not an offset in the text.
+        let step_offset = offsets.get(error.at).copied().unwrap_or(span.start);
+        source.error(step_offset..span.end, error.why)
     })?;
 
     let indicators = check_inputs(&expression, inputs, source)?;
@@ -218,6 +219,7 @@ fn check_nesting(text: &str) -> Result<(), ExpressionParseError> {
                 bracket_depths.push(depth);
             }
             b'?' => depth += 1,
+            // A comma ends the conditionals of the argument before it.
             b',' => depth = bracket_depths.last().copied().unwrap_or(depth),
             b')' | b']' | b'}' => depth = bracket_depths.pop().unwrap_or(depth).saturating_sub(1),
             _ => {}
@@ -405,6 +407,8 @@ impl ExpressionCompiler<'_> {
         self.text.get(..at).and_then(|before| before.rfind(name)).unwrap_or(at)
     }
 
+    /// Returns the error for an unsupported function or operator at the offset `at`, with a suggestion if its
+    /// name is close to that of a supported function.
     fn unknown_function_error(&self, name: &str, at: usize) -> ExpressionParseError {
         // Users never write the parser's internal names for operators, so suggest no alternative for those.
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
@@ -440,17 +444,13 @@ impl ExpressionCompiler<'_> {
             self.lower_expression(operand)?;
         }
         let count = check_operand_count(flattened.len(), at)?;
-        self.push(
-            if name == operators::LOGICAL_AND {
-                ExpressionStep::All(count)
-            } else {
-                ExpressionStep::Any(count)
-            },
-            at,
-        );
+        let is_conjunction = name == operators::LOGICAL_AND;
+        let step = if is_conjunction { ExpressionStep::All(count) } else { ExpressionStep::Any(count) };
+        self.push(step, at);
         Ok(())
     }
 
+    /// Emits the step for `found('NAME')`, which is true while the policy `NAME` has a finding.
     fn lower_found_call(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
         let at = self.function_name_offset("found", at);
         let [IdedExpr { expr: Expr::Literal(LiteralValue::String(policy)), .. }] = operands else {

@@ -24,7 +24,8 @@ impl PolicyFile {
             keyless_by_table.entry(target.table).or_default().push(&target.id);
         }
         // Each table gets one note. The set sorts the notes by target ID.
-        let agent_notes = keyless_by_table.into_values().collect::<BTreeSet<_>>().into_iter().map(|ids| {
+        let sorted_groups: BTreeSet<Vec<&TargetId>> = keyless_by_table.into_values().collect();
+        let agent_notes = sorted_groups.into_iter().map(|ids| {
             let (targets, have) = if ids.len() == 1 { ("target", "has") } else { ("targets", "have") };
             format!(
                 "{targets} {} {have} no agent key in this file; `quorate init` and `quorate dev` \

@@ -52,6 +52,7 @@ fn oppose(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
         .or(genesis.target(&other_action.target))
         .map(|target| &target.kind);
     match (one.calendar_bound(), other.calendar_bound()) {
+        // Two bounds conflict only if no size satisfies both.
         (Some(CalendarBound::Min(min)), Some(CalendarBound::Max(max)))
         | (Some(CalendarBound::Max(max)), Some(CalendarBound::Min(min))) => min > max,
         // Under these rules, other policies stay within a calendar's bound, so they cannot undo it.
@@ -60,7 +61,7 @@ fn oppose(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
     }
 }
 
-/// Formats the warning about two opposing policies, with the remedy that suits their conditions.
+/// Formats the warning about two opposing policies, with the advice that suits their conditions.
 fn describe(one: &Policy, other: &Policy) -> String {
     let has_calendar = one.calendar_condition().is_some() || other.calendar_condition().is_some();
     let sets_size = one
@@ -125,6 +126,8 @@ fn excludes(one: &Policy, other: &Policy) -> bool {
             Condition::Threshold { side: ThresholdSide::Below, enter: low_start, leave: low_end, .. },
             Condition::Threshold { side: ThresholdSide::Above, enter: high_start, leave: high_end, .. },
         ) => {
+            // Each symptom starts at `enter` and lasts until `leave`. The two exclude each other if a value
+            // that starts one always ends the other.
             let low_start_ends_high = low_start <= high_end;
             let high_start_ends_low = high_start >= low_end;
             is_same_series && low_start_ends_high && high_start_ends_low
@@ -151,7 +154,8 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
         Some((genesis.governance.calendars.get(&schedule.calendar)?, schedule.is_during))
     });
     let calendars = Vec::from_iter(calendars);
-    // Start where the offsets of all time zones are known. Those of UTC start at zero, and any date will do.
+    // Start at the first time for which the offsets of all time zones are known. Those of UTC are known from
+    // time zero, so if there is no other zone, any date will do.
     let first_offsets = calendars.iter().filter_map(|(calendar, _)| calendar.zone.offsets.first());
     let known_from = first_offsets.map(|(from, _)| *from).max();
     let start = known_from.filter(|from| *from > UnixMillis::ZERO).unwrap_or(ANY_DATE);

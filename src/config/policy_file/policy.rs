@@ -34,7 +34,8 @@ impl PolicyText {
         let then = self.then.take();
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
         let over = self.when.get_ref().period();
-        if let Some(brake) = self.when.get_ref().goal.as_ref().and_then(|goal| goal.get_ref().brake.as_ref())
+        if let Some(goal) = &self.when.get_ref().goal
+            && let Some(brake) = &goal.get_ref().brake
         {
             scaling::check_brake(brake, targets.rows, source)?;
         }

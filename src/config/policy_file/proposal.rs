@@ -96,9 +96,9 @@ impl EngineListing {
         self.metric_label?.for_target(&self.prefix, id, values)
     }
 
-    /// Returns a note about a target that is already in the file, if something else also changes it, or if it
-    /// lacks the label with its name in the engine's metrics. `labels` are the target's labels in the file,
-    /// and `values` identify it in the engine's listing.
+    /// Returns a note about a target that is already in the file, in two cases: something else also changes
+    /// it (`Contested`), or the engine's metrics use another name for it, and no label has that name.
+    /// `labels` are the target's labels in the file, and `values` identify it in the engine's listing.
     fn note_for_existing_target(
         &self,
         id: &TargetId,
@@ -177,6 +177,7 @@ impl EngineListing {
             &mut proposal,
             &mut edits,
         );
+        // What remains is new, and needs a row unless there is an objection.
         discovered.retain(|id, _| in_scope(id) && !existing_ids.contains(id));
 
         let has_pools = discovered.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));

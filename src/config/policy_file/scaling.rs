@@ -71,11 +71,12 @@ pub(super) fn check_goal(
     let optional = |series: Option<SeriesText>, statistic| {
         series.map(|series| summed_indicator(series, statistic, source)).transpose()
     };
-    let BacklogText { name, source: of, attributes, combine } = text.backlog;
+    let BacklogText { name, source: series_source, attributes, combine } = text.backlog;
     if combine == SeriesAggregation::Min {
         return Err(source.error(span, "the `combine` of a backlog must be \"sum\" or \"max\""));
     }
-    let backlog = summed_indicator(SeriesText { name, source: of, attributes }, Statistic::Last, source)?;
+    let backlog =
+        summed_indicator(SeriesText { name, source: series_source, attributes }, Statistic::Last, source)?;
     let goal = Goal {
         wait: text.wait.0,
         startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),
@@ -95,7 +96,8 @@ pub(super) fn check_goal(
     Ok(goal)
 }
 
-/// Checks that a brake names a choice target and two of its values.
+/// Checks that a goal's brake names a choice target and two of its values. A brake trades the quality of jobs
+/// for their cost.
 pub(super) fn check_brake(
     text: &Spanned<BrakeText>,
     targets: &[FileTarget],

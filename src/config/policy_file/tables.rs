@@ -59,7 +59,8 @@ impl PolicyFileText {
             source,
         )?;
 
-        // Owners and agent keys may still be missing, and validation does not depend on them.
+        // Build the outline: a genesis with placeholders for all owners and agent keys. Those may still be
+        // missing, and validation does not depend on them.
         let any_key = placeholder_key();
         let placeholder_targets =
             targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();

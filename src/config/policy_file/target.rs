@@ -156,6 +156,8 @@ pub(super) fn check_agent(
     parsed.map(Some).map_err(|error| source.error(key.span(), format!("agent: {error}")))
 }
 
+/// Checks the length of the key `owner`, if it is given. Whether such an owner exists depends on the root,
+/// which is not available here.
 pub(super) fn check_owner(
     owner: Option<Spanned<String>>,
     source: ConfigText<'_>,

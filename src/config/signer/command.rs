@@ -28,7 +28,8 @@ pub(super) enum CommandError {
     NotASignature,
 }
 
-/// Runs `command` with `sh -c` in `directory`. It has no timeout, because it may wait for a login.
+/// Runs `command` with `sh -c` in `directory`, writes `message` to it, and returns the signature that it
+/// prints. It has no timeout, because it may wait for a login.
 pub(super) fn sign(
     command: &str,
     directory: Option<&Path>,
