@@ -64,10 +64,8 @@ impl ClusterAccess {
 
         let operator_key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
         // The TLS key depends on the newest root that is saved on disk. Reading that sends no request.
-        let (key, authorization) = connection_key(
-            operator_key,
-            open_follower(HttpClient::new(), root.clone()).roots().newest_root(),
-        )?;
+        let saved_roots = open_follower(HttpClient::new(), root.clone());
+        let (key, authorization) = connection_key(operator_key, saved_roots.roots().newest_root())?;
         let client = HttpClient::with_key(&self.settings, key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
         self.follow_to_newest_root(&mut follower).await?;
@@ -94,7 +92,8 @@ impl ClusterAccess {
                 }
                 Ok(())
             }
-            // A given URL is not in the root. It may belong to another listener, which does not need the key.
+            // The key was refused, but the user gave a URL that is not in the root. That may belong to
+            // another listener, which does not need the key.
             Err(_) if self.replicas.iter().any(|url| !follower.urls().contains(url)) => Ok(()),
             Err(KeyRefused(reason)) => Err(ClientError::KeyRefused(escape_line(&reason).into_owned())),
         }

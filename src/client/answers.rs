@@ -42,7 +42,8 @@ impl ClusterAccess {
         let needed = match (roots, &self.root) {
             (Some(roots), _) => roots.newest_root().committee().size().weak_quorum(),
             (None, Some(path)) => read_root(path)?.committee().size().weak_quorum(),
-            // Without a root, assume that the URLs are the whole committee.
+            // Without a root, assume that the URLs are the whole committee. For n replicas, f + 1 is n / 3,
+            // rounded up.
             (None, None) => urls.len().div_ceil(3),
         };
         let urls = urls.into_iter().map(str::to_owned).collect();
@@ -71,7 +72,8 @@ impl Replicas {
         let mut round =
             Round::ask(self.urls.iter().map(|url| ask(ReplicaClient::new(self.client.clone(), url))));
         round.end_by(Instant::now() + self.timeout);
-        // Stop waiting soon once at most f replicas are missing and some answer is usable.
+        // This returns how much longer to wait for the missing replicas, or `None` for no limit but the
+        // deadline. The wait is short once at most f are missing and some answer is usable.
         let patience = |round: &Round<Result<T, NoAnswer>>| {
             let missing = self.urls.len() - round.answers().count();
             let are_at_most_f_missing = missing < self.needed; // `needed` is f + 1.
@@ -145,6 +147,7 @@ pub async fn fetch_page_up_to<T: DeserializeOwned>(
         .map_err(|error| NoAnswer::new(format_args!("{}: the response is malformed: {error}", replica.url())))
 }
 
+/// Fetches a response without parsing or escaping it. Query parameters without a value are left out.
 pub async fn fetch_raw_page(
     replica: &ReplicaClient,
     path: &str,

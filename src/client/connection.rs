@@ -111,10 +111,8 @@ impl ClusterConnection {
         loop {
             let path =
                 with_query(routes::PROPOSALS, &[("after", all.next.as_ref().map(ToString::to_string))]);
-            let page = self
-                .client
-                .fetch_agreed(path, &self.root, |page: Option<ProposalsPage>| Some(page.unwrap_or_default()));
-            let page = page.await?;
+            let empty_if_not_found = |page: Option<ProposalsPage>| Some(page.unwrap_or_default());
+            let page = self.client.fetch_agreed(path, &self.root, empty_if_not_found).await?;
             all.proposals.extend(page.proposals);
             all.proposers = page.proposers;
             all.next = page.next;

@@ -30,7 +30,8 @@ pub fn read_envelope(path: &Path) -> Result<Vec<u8>, ClientError> {
 /// it.
 pub fn read_document(path: &Path, longest: usize) -> Result<Vec<u8>, ClientError> {
     let mut bytes = Vec::new();
-    // UTF-16 needs at most twice as many bytes, plus a byte order mark.
+    // UTF-16 needs at most twice as many bytes. The other four are its byte order mark, and one more
+    // character to show that the document is too long.
     File::open(path)
         .and_then(|file| file.take(2 * longest as u64 + 4).read_to_end(&mut bytes))
         .map_err(|error| ClientError::Unreadable(path.to_owned(), error))?;

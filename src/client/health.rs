@@ -29,6 +29,7 @@ impl Health {
         // An address that is listed twice counts once.
         let lines: BTreeMap<&str, &ReplicaStatusResult> =
             lines.iter().map(|line| (line.url.trim_end_matches('/'), line)).collect();
+        // Each replica that answered is paired with its status.
         let answered =
             Vec::from_iter(lines.values().filter_map(|line| Some((*line, line.response.as_ref().ok()?))));
         let size = median_committee_size(&answered);
@@ -41,6 +42,7 @@ impl Health {
         if let Some(size) = size {
             client_problems.extend(too_few_answers(answered.len(), lines.len(), size, &problems));
         }
+        // No replica has reported these.
         problems.extend(client_problems.into_iter().map(|problem| MergedProblem { problem, reported_by: 0 }));
         Self {
             level: overall_level(&problems, answered.len(), size),
@@ -151,7 +153,8 @@ fn merge_problem_lists(
     problems
 }
 
-/// Returns a headline if a cluster without problems still protects nothing.
+/// Returns a headline to show instead of "everything works" if a cluster without problems still protects
+/// nothing: it is starting, has no policies, or cannot page anyone.
 fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&'static str> {
     if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
         Some(STARTING)

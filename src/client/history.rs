@@ -48,7 +48,8 @@ pub async fn fetch_newest(
 /// Merges the replicas' entries into the newest `limit` lines, oldest first. A line is confirmed if `needed`
 /// replicas have it. Also returns whether older entries were left out.
 pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<HistoryLine<'a>>, bool) {
-    // Each replica records local entries by its own clock, so they are matched by time instead of by block.
+    // Each replica records a local entry, such as a page, by its own clock. Its block therefore differs
+    // between replicas, so such entries are matched by time instead.
     let mut local_entries = Vec::new();
     for (replica, page) in pages.iter().enumerate() {
         let local = page.entries.iter().filter(|entry| entry.is_local());
@@ -61,7 +62,8 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     let enough_answered = pages.len() >= needed;
     let first_kept = first_index_within_limit(&lines, limit, enough_answered);
 
-    // One faulty replica must not be able to claim that there are older entries, unless too few answered.
+    // One faulty replica must not be able to claim that there are older entries, so `needed` replicas must
+    // have another page. If fewer answered, all of them must, and at least one.
     let claims_needed = needed.min(pages.len()).max(1);
     let replicas_with_more = pages.iter().filter(|page| page.next.is_some()).count();
     let has_older = first_kept > 0 || replicas_with_more >= claims_needed;
@@ -84,7 +86,8 @@ fn first_index_within_limit(lines: &[HistoryLine<'_>], limit: usize, enough_answ
 fn merge_committed_entries<'a>(pages: &[&'a HistoryPage], needed: usize) -> Vec<HistoryLine<'a>> {
     let mut versions_by_event: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
     for page in pages {
-        // A block can have equal entries. Numbering them gives each replica one vote for each.
+        // A block can have equal entries. Numbering them keeps them apart, so that a replica's second copy
+        // does not count as a second confirmation of the first.
         let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
         for entry in page.entries.iter().rev().filter(|entry| !entry.is_local()) {
             let event = (entry.height, entry.kind, &entry.who, &entry.what);

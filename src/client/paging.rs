@@ -27,7 +27,7 @@ pub enum PagingRefusal {
     Failed(String),
 }
 
-/// Returns the replicas' responses, in the order of `urls`.
+/// Posts `request` to all replicas at once, and returns their responses in the order of `urls`.
 pub async fn post_to_all<T: DeserializeOwned + Send + 'static>(
     client: &HttpClient,
     urls: &[String],

@@ -131,8 +131,9 @@ impl PolicyChange {
             ..Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone())
         };
         let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
-        let list = targets.as_ref().map(|targets| &targets.targets);
-        let digest = requested_change_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
+        let target_edits = targets.as_ref().map(|change| &change.targets);
+        let digest =
+            requested_change_digest(genesis, target_edits, sources.as_ref(), times.as_ref(), &before);
         Ok(Self { targets, digest, ..change })
     }
 
@@ -153,16 +154,17 @@ impl PolicyChange {
         }
 
         let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
-        let list = targets.as_ref().map(|change| &change.targets);
-        if let Some(list) = list {
-            // Only whether the list applies matters here, not the result.
-            list.apply_to(&in_force.targets).map_err(PolicyChangeError::InvalidTargets)?;
+        let target_edits = targets.as_ref().map(|change| &change.targets);
+        if let Some(edits) = target_edits {
+            // Only whether the edits apply matters here, not the result.
+            edits.apply_to(&in_force.targets).map_err(PolicyChangeError::InvalidTargets)?;
         }
         check_changed_patterns(&genesis, &in_force)?;
 
         let sources = SourceChange::from_geneses(&in_force, &genesis);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
-        let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
+        let digest =
+            requested_change_digest(&genesis, target_edits, sources.as_ref(), times.as_ref(), &in_force);
         Ok(Self {
             file,
             served,
@@ -227,6 +229,8 @@ impl PolicyChange {
         self.file.note_on_kept_relays(&self.in_force)
     }
 
+    /// Builds the request that an operator signs for this change. It has the differences from the policies in
+    /// force, and the digest of those policies.
     pub fn build_request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),
@@ -260,10 +264,9 @@ impl PolicyChange {
         of_wider.extend(owners_of_affected_patterns(&self.in_force, &self.genesis));
         // A change that only narrows targets needs the owners of those targets, and no others.
         let only_narrows = of_wider.is_empty() && !of_narrower.is_empty();
-        if only_narrows
-            && self.genesis.policies_digest() == self.in_force.policies_digest()
-            && self.times.is_none()
-        {
+        let keeps_policies = || self.genesis.policies_digest() == self.in_force.policies_digest();
+        let keeps_timing = self.times.is_none();
+        if only_narrows && keeps_policies() && keeps_timing {
             let no_minimum = 0;
             return (of_narrower, no_minimum);
         }

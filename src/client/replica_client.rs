@@ -168,6 +168,7 @@ impl ReplicaClient {
                 }
                 history => history?,
             };
+        // Whole pages were fetched, so drop the oldest plans beyond the limit.
         plans.drain(..plans.len().saturating_sub(limit));
 
         // Fewer plans than requested must be all of the target's plans.
@@ -184,7 +185,8 @@ impl ReplicaClient {
         plans: &VecDeque<Envelope>,
         must_start_at_first: bool,
     ) -> Result<bool, ReplicaClientError> {
-        // The `prev` of a target's first plan is zero.
+        // The `prev` of a target's first plan is zero. `None` accepts any predecessor of the oldest plan
+        // here.
         let mut expected_prev = must_start_at_first.then_some(Digest::ZERO);
         let mut has_gap = false;
         for envelope in plans {
@@ -378,6 +380,8 @@ impl ReplicaClient {
         serde_json::from_slice(&body).map_err(|error| self.malformed_response_error(path, prefix, &error))
     }
 
+    /// Returns the error for a response from `path` that cannot be parsed. `prefix` precedes the parser's
+    /// message.
     fn malformed_response_error(
         &self,
         path: &str,

@@ -34,6 +34,7 @@ pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec
         let replica = ReplicaClient::new(client.clone(), url);
         fetch_status(replica)
     }));
+    // This returns how much longer to wait for the replicas that have not answered.
     let patience = |round: &Round<Result<StatusReport, _>>| {
         let grace = match round.answers().flatten().count() {
             // Until one replica answers, only the requests' own timeouts apply.

@@ -36,6 +36,7 @@ pub async fn fetch_all(
     let mut all = BTreeMap::new();
     let mut after = None;
     // Fetch only as many pages as an honest replica can have, because a faulty one could serve them forever.
+    // The two extra pages allow for rounding, and for the policies that are not instances of a template.
     let max_pages = MAX_INSTANCES / MAX_ITEMS_PER_PAGE + 2;
     for _ in 0..max_pages {
         let query =

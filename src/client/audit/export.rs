@@ -108,7 +108,8 @@ async fn export_from(
     directory: &Path,
     on_count: fn(u64, &str),
 ) -> Result<ExportedEvent, ExportError> {
-    // Each shard has a head. The one with the longest log determines which plans the export must have.
+    // Fetch the head of every shard, which is what an empty list of marks asks for. The one with the longest
+    // log determines which plans the export must have.
     let heads =
         cluster.client.await_heads(&[], &cluster.root).await.map_err(|_| ExportError::NoHeadInTime)?;
     let head = heads.iter().max_by_key(|head| head.document().log_size).ok_or(ExportError::NoHeadYet)?;
@@ -187,6 +188,7 @@ async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for replica in cluster.client.replica_clients() {
+        // Any page of the audit trail serves as a probe, because it needs a database and reports its gaps.
         match fetch_page::<AuditPage>(&replica, "/v1/audit/receipts", &[]).await {
             Ok(page) => found.push((replica, page.has_gaps)),
             Err(error) => errors.push(error.message),

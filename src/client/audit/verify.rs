@@ -88,11 +88,12 @@ pub fn verify_export(
     // Start with the agent and proposer keys in the policies. The requests add those used at other times.
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
     let mut keys = agent_keys_in(&genesis);
-    let mut proposers = genesis.governance;
+    let mut proposers = genesis.governance; // Only its list of proposers is used.
     let mut proposals_of_unknown_keys = 0;
     let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
         let verified = verify_request(line, &roots, &mut keys, &mut proposers);
-        // A proposer from the genesis that was removed since is in neither the policies nor a request.
+        // The export may lack a proposer's key: one from the genesis that was removed since is in neither the
+        // policies nor a request. Such a proposal cannot be verified, so it is only counted.
         let is_unknown =
             matches!(verified, Err(OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_))));
         if is_unknown && is_proposal(line) {

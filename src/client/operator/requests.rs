@@ -38,8 +38,8 @@ pub fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId
         *highest = stop.counter.max(*highest);
     }
     if seen.is_empty() {
-        // A request must list at least one operator's stops. No stop has counter 0, so this clears only a
-        // halt, a backoff or a conflict.
+        // There are no stops, but a request must list at least one operator. No stop has counter 0, so this
+        // lifts none, and only clears the targets' halts, backoffs and conflicts.
         seen.insert(key, 0);
     }
     OperatorAction::Resume { targets, seen }

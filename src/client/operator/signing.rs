@@ -161,8 +161,8 @@ impl OperatorSession {
         counter: u64,
         root: &VerifiedRoot,
     ) -> Result<StepAfterEpochChange, ClientError> {
-        // A second copy of a stop does no harm, and a stop must not wait. But it needs a new counter, and one
-        // that the user chose is never replaced.
+        // A stop is urgent, and a second copy does no harm, so it is signed again without a lookup. That
+        // needs a new counter, so it is impossible if the user chose the counter.
         let may_choose_counter = self.counter.is_none();
         if may_choose_counter && request.stopped_targets().is_some() {
             return Ok(StepAfterEpochChange::SignAgain { may_be_duplicate: true });
@@ -284,8 +284,10 @@ impl OperatorSession {
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
-        // After an outage the agreed time is behind, and a stop that counted from it would expire or end too early.
-        let valid_from = if request.stopped_targets().is_some() { now.max(wall_clock()) } else { now };
+        // After an outage, `now` may be the agreed time, which is then behind. A stop that counted from it
+        // would expire or end too early, so a stop uses the local clock if that is later.
+        let is_stop = request.stopped_targets().is_some();
+        let valid_from = if is_stop { now.max(wall_clock()) } else { now };
         // The counter is normally the current time. But an earlier request may have used a later time, if it
         // was signed on a machine whose clock was ahead.
         let lowest_unused = last_counter.max(refused_counter).saturating_add(1);
@@ -310,7 +312,8 @@ impl OperatorSession {
     /// over its digest (FOLD-O25).
     async fn should_sign_by_digest(&self, request: &OperatorRequest) -> Result<bool, ClientError> {
         let length = encode_pae(OPERATOR_REQUEST_TYPE, &request.to_bytes()).len();
-        if self.key.secret_key().is_some() || length <= PORTABLE_MESSAGE_BYTES {
+        let is_external_signer = self.key.secret_key().is_none();
+        if !is_external_signer || length <= PORTABLE_MESSAGE_BYTES {
             return Ok(false);
         }
         // A first root does not state its rules, so they are then read from the policies.

@@ -52,11 +52,12 @@ impl OperatorClient {
         let agreement = Agreement::one_honest(root);
         let needed = agreement.needed(self.replica_count());
         let mut poll = self.poll_status(part);
+        // The outer `None` means no agreement yet, and the inner one an agreement that there is no overview.
         let mut agreed = None;
         while poll.next(&mut progress).await {
             let tally = poll.round.tally(agreement, |_, status| {
                 match &status.as_ref().ok()?.conduct {
-                    // This replica does not vote yet.
+                    // This replica's overview is not the awaited one yet, so it does not count.
                     Some(overview) if !is_awaited(overview) => None,
                     // Replicas can also agree that there is no overview.
                     overview => Some(overview.as_ref()),
@@ -126,8 +127,10 @@ impl OperatorClient {
     ) -> Result<(), OperatorClientError> {
         let mut responses = Vec::new();
         for replica in self.replicas.iter() {
-            let response =
-                replica.post(routes::NEXT_ROOT, root.to_json()).await.err().unwrap_or(SubmitResponse::Taken);
+            let response = match replica.post(routes::NEXT_ROOT, root.to_json()).await {
+                Ok(_) => SubmitResponse::Taken,
+                Err(failure) => failure,
+            };
             progress(&replica.url, &response);
             responses.push(response);
         }

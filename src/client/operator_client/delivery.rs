@@ -75,6 +75,7 @@ impl OperatorClient {
     ) -> Result<CommittedRequest, OperatorClientError> {
         let agreement = Agreement::one_honest(root);
         round.end_by(self.deadline);
+        // Each replica's newest response to the submission, by its index.
         let mut responses: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
         while let Some((index, delivery)) = round.next().await {
             if let Delivery::Submitted(response) = delivery {
@@ -86,11 +87,9 @@ impl OperatorClient {
             if let Tally::Agreed(outcome, count) = round.tally(agreement, |_, delivery| delivery.outcome()) {
                 return outcome_to_result(outcome, count);
             }
-            // All replicas have answered and their details differ, but they may agree on whether it took
-            // effect.
-            if round.final_count() == round.listed()
-                && let Some(result) = find_agreed_effect(&round, agreement)
-            {
+            // If the final answers differ in their details, they may still agree on whether it took effect.
+            let are_all_answers_final = round.final_count() == round.listed();
+            if are_all_answers_final && let Some(result) = find_agreed_effect(&round, agreement) {
                 return result;
             }
             let refusals = Vec::from_iter(responses.values().filter(|response| response.is_refusal()));

@@ -89,7 +89,8 @@ impl OperatorClient {
         roots
     }
 
-    /// Runs `work`, unless a majority of the replicas serve the successor of `root` first. The error is that root.
+    /// Runs `work` while the epoch of `root` lasts. If a majority of the replicas serve its successor first,
+    /// `work` is cancelled, and the successor is returned as the error.
     pub(crate) async fn within_epoch<T>(
         &self,
         root: &VerifiedRoot,
@@ -245,13 +246,14 @@ impl OperatorClient {
         let reports: Vec<OutdatedAgents> =
             poll.responses().filter_map(|answer| serde_json::from_slice(&answer.body).ok()).collect();
         let targets: BTreeSet<&TargetId> = reports.iter().flat_map(|report| &report.targets).collect();
+        let highest_count = reports.iter().map(|report| report.count).max().unwrap_or(0);
+        let complete_reports = reports.iter().filter(|report| report.complete).count();
         OutdatedAgents {
             // A replica may count more targets than it lists.
-            count: reports.iter().map(|report| report.count).fold(targets.len(), usize::max),
+            count: highest_count.max(targets.len()),
             targets: targets.into_iter().cloned().collect(),
             unnamed: reports.iter().any(|report| report.unnamed),
-            complete: reports.iter().filter(|report| report.complete).count()
-                >= root.committee().size().quorum(),
+            complete: complete_reports >= root.committee().size().quorum(),
         }
     }
 

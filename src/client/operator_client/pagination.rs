@@ -98,7 +98,8 @@ impl OperatorClient {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        // The status has only the IDs of the keys. Thousands of targets usually have the same ones.
+        // The status has only the IDs of the keys, and the keys themselves take one request for each name.
+        // Thousands of targets usually have the same IDs, so only the first name of each group is requested.
         let key_ids = self.fetch_agent_keys(root, |_, _| {}).await?;
         let mut groups: BTreeMap<_, Vec<TargetId>> = BTreeMap::new();
         for name in names {
@@ -242,15 +243,14 @@ impl PageReader {
     /// Fetches all pages of the items that await an operator's review.
     async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
         let mut items = Vec::new();
-        let mut next_query = Some(String::new());
+        let mut next_query = Some(String::new()); // The first page needs no query.
         while let Some(cursor) = next_query {
             let page: ReviewPage =
                 match self.fetch_json(&format!("/v1/review{cursor}"), RESPONSE_LIMITS).await {
                     // An earlier release lacks this route, so derive the items from its status.
                     Err(SubmitResponse::Refused(_)) => {
-                        return Ok(review_items(&self.fetch_status(StatusPart::Targets).await?)
-                            .into_values()
-                            .collect());
+                        let status = self.fetch_status(StatusPart::Targets).await?;
+                        return Ok(review_items(&status).into_values().collect());
                     }
                     page => page?,
                 };
@@ -260,9 +260,10 @@ impl PageReader {
         Ok(items)
     }
 
+    /// Fetches all pages of the last definitions of removed targets.
     async fn fetch_removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let mut removed = Vec::new();
-        let mut next_query = Some(String::new());
+        let mut next_query = Some(String::new()); // The first page needs no query.
         while let Some(cursor) = next_query {
             let page: RemovedPage =
                 self.fetch_json(&format!("/v1/removed-targets{cursor}"), RESPONSE_LIMITS).await?;
@@ -272,9 +273,10 @@ impl PageReader {
         Ok(removed)
     }
 
+    /// Fetches all pages of the targets that are currently members of a pattern.
     async fn fetch_members(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let mut members = Vec::new();
-        let mut next_query = Some(String::new());
+        let mut next_query = Some(String::new()); // The first page needs no query.
         while let Some(cursor) = next_query {
             let page: MembersPage =
                 self.fetch_json(&format!("{}{cursor}", routes::MEMBERS), RESPONSE_LIMITS).await?;

@@ -109,6 +109,7 @@ impl OperatorClient {
         // A status omits removed targets, whose stops come from another route.
         let may_be_removed = match targets {
             TargetSelection::All(_) => true,
+            // `stops` has an entry for each name that the status lists.
             TargetSelection::These(names) => names.len() > stops.len(),
         };
         if may_be_removed {
@@ -193,7 +194,7 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(u64, UnixMillis), OperatorClientError> {
         let quorum = Agreement::Quorum(root.committee().size()).needed(self.replica_count());
-        let weak_quorum = Agreement::one_honest(root).needed(self.replica_count());
+        let weak_quorum = Agreement::one_honest(root).needed(self.replica_count()); // f + 1
         let mut poll = self.poll_status(StatusPart::Summary);
         while poll.next(&mut progress).await && !poll.is_hopeless(weak_quorum) {
             let answered = poll.responses().count();
@@ -287,12 +288,16 @@ impl OperatorClient {
         let mut checked_digests = BTreeSet::new();
         while poll.next(|_, _| {}).await {
             // Verify each distinct response only once.
-            let unchecked =
-                poll.responses().filter(|answer| checked_digests.insert(Digest::of(&answer.body)));
-            let head = unchecked.flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
+            for answer in poll.responses() {
+                let is_new = checked_digests.insert(Digest::of(&answer.body));
+                if is_new && let Some(head) = parse_certified_heads(answer, root).into_iter().find(is_awaited)
+                {
+                    return Ok(Some(head));
+                }
+            }
             let is_confirmed_absent = presence == HeadPresence::Unknown && poll.responses().count() >= needed;
-            if head.is_some() || is_confirmed_absent {
-                return Ok(head);
+            if is_confirmed_absent {
+                return Ok(None);
             }
         }
         Err(OperatorClientError::NoHead)

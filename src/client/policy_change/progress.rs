@@ -106,8 +106,12 @@ impl PolicyProgress {
 
         let now = wall_clock();
         // These are the unexpired signatures for this change.
-        let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
-        let signed_owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
+        let signatures = status
+            .waiting
+            .iter()
+            .filter(|signature| signature.policies == policies && signature.until_ms >= now);
+        let signed_owners: BTreeSet<&str> =
+            signatures.clone().map(|signature| signature.owner.as_str()).collect();
         let (mut must_sign, min_owners) = wanted.required_owners();
         must_sign.retain(|owner| !signed_owners.contains(owner.as_str()));
 
@@ -123,11 +127,13 @@ impl PolicyProgress {
             in_force: false,
             changes: Some(wanted.diff.clone()),
             coverage: wanted.coverage_report(),
-            signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
+            signed_by: signatures.clone().map(|signature| signature.operator.clone()).collect(),
+            // Both requirements must be met: the minimum number of owners, and every mandatory one.
             owners_missing: min_owners.saturating_sub(signed_owners.len()).max(must_sign.len()),
             must_sign: must_sign.into_iter().collect(),
             may_sign,
-            until_ms: signatures.map(|one| one.until_ms).min(),
+            // The first signature to expire sets the deadline.
+            until_ms: signatures.map(|signature| signature.until_ms).min(),
         }
     }
 }

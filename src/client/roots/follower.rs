@@ -104,8 +104,11 @@ impl RootFollower {
         }
     }
 
-    /// Continues the chain with the files `root-N.json` beside `pinned`, if the newest known committee is unreachable.
-    /// Returns whether it adopted a root. A signed root may never take effect, so its own committee must serve it.
+    /// Continues the chain with the files `root-N.json` beside `pinned`, if the newest known committee is
+    /// unreachable and so cannot serve its successor. Returns whether it adopted a root.
+    ///
+    /// A signed root may never take effect, so one from a file is adopted only if its own committee serves
+    /// it.
     pub(crate) async fn skip_lost_committees(&mut self, pinned: &Path) -> bool {
         let mut chains = chains_in_files(self.roots.clone(), pinned);
         if chains.is_empty() || is_served(&self.client, self.roots.newest_root()).await {
