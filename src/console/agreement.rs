@@ -59,9 +59,10 @@ impl Agreement {
 
         // For each target: its index in `status.targets`, and the number of replicas with that version of it.
         let mut rows = BTreeMap::new();
-        for versions in group(&statuses, |status| &status.targets, |row| &row.target)
-            .filter(|versions| versions.len() >= min_replicas)
-        {
+        for versions in group(&statuses, |status| &status.targets, |row| &row.target) {
+            if versions.len() < min_replicas {
+                continue;
+            }
             let (row, count) = most_frequent(&versions, |row| shared_part(row))?;
             rows.insert(row.target.clone(), (status.targets.len(), count));
             status.targets.push(TargetStatus::clone(row));
@@ -93,6 +94,7 @@ impl Agreement {
 
         status.agreed_time_ms = latest_time_reached_by(min_replicas, &statuses);
 
+        // Unlike the fields above, the configuration always needs f + 1 replicas.
         let configuration = confirmed_configuration(&statuses, needed);
         Some(Self {
             status,
@@ -155,7 +157,8 @@ fn confirmed_blocked_policies(
     Some(confirmed)
 }
 
-/// Groups the items of all replicas by key. A replica counts once for each key.
+/// Groups the `items` of all replicas' statuses by `key`. Each group has the replicas' versions of one item,
+/// at most one from each replica, so its length is the number of replicas that report the item.
 fn group<'a, T: 'a, K: Ord + Clone>(
     statuses: &[&'a StatusSnapshot],
     items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,

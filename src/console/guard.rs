@@ -26,7 +26,8 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 6] = [
 ];
 
 /// Refuses a request that does not come from the console's own pages, and sets the security headers. `secret`
-/// is a digest, so the time that its comparison takes reveals nothing.
+/// is the digest of the secret in the console's address, so the time that its comparison takes reveals
+/// nothing.
 pub(crate) async fn check(State(secret): State<Digest>, request: Request, next: Next) -> Response {
     let mut response = match refusal(secret, &request) {
         Some(why) => (StatusCode::FORBIDDEN, why).into_response(),

@@ -115,6 +115,8 @@ impl Context {
         }
     }
 
+    /// Returns the footer's text: the cluster's ID, its epoch if it has several replicas, and when the data
+    /// was fetched.
     fn footer(&self) -> String {
         let committee = self.link.roots.newest_root().committee();
         let mut footer = format!("Cluster {:.12}", committee.cluster().to_string());

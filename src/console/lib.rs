@@ -111,6 +111,8 @@ impl RunningConsole {
     }
 }
 
+/// Builds the console's routes, behind the check of `secret`.
+///
 /// Every path is one step below the secret, so that all links are relative and no page contains the secret.
 fn router(console: Console, secret: &str) -> Router {
     let asset = |kind: &'static str, text: &'static str| {

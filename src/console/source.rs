@@ -320,10 +320,11 @@ impl Source {
                 let mut fetched = View::fetch(Arc::clone(&link), view.as_deref()).await;
                 if fetched.needs_new_link() {
                     // If connecting fails, keep the old link, and wait a whole interval before the next attempt.
-                    let reopened = Link::open(&access, Some(&link.roots)).await;
-                    link = Arc::new(
-                        reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),
-                    );
+                    let reopened = match Link::open(&access, Some(&link.roots)).await {
+                        Ok(reopened) => reopened,
+                        Err(_) => Link { opened_at: Instant::now(), ..Link::clone(&link) },
+                    };
+                    link = Arc::new(reopened);
                     // If a new epoch has started, the view was fetched under the old root, so fetch it again.
                     if link.roots.newest_root() != fetched.link.roots.newest_root() {
                         fetched = View::fetch(Arc::clone(&link), Some(&fetched)).await;
@@ -352,8 +353,8 @@ impl Source {
         let (link, _) = self.latest();
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
         // The chain starts at the link's newest root, so it has earlier roots only if a successor was found.
-        let is_epoch_current =
-            cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty();
+        let chain = cluster.client.fetch_root_chain(cluster.root.clone()).await;
+        let is_epoch_current = chain.earlier_roots().is_empty();
         if is_epoch_current {
             return link;
         }

@@ -60,7 +60,8 @@ pub(crate) async fn describe_changes(context: &Context, loaded: Loaded<'_>, item
         cache.clear();
     }
     for item in items.iter_mut().take(MAX_DESCRIBED) {
-        // Motions and proposals have no source, because their titles already describe them.
+        // `source` is the plan or policy change to describe. Motions and proposals have none, because their
+        // titles already describe them.
         let Some(source) = &item.source else { continue };
         let (ChangeSource::Plan(AwaitingPlan { plan: digest, .. }) | ChangeSource::Policies(digest)) = source;
         let key = (in_force, *digest);

@@ -73,6 +73,8 @@ pub(super) struct Choice {
 }
 
 impl Choice {
+    /// Returns the buttons that sign these two requests. "Approve" is first, which callers rely on to remove
+    /// it.
     fn approve_or_reject(approve: OperatorAction, reject: OperatorAction) -> Vec<Self> {
         vec![
             Self {
@@ -129,7 +131,8 @@ impl Offer {
     }
 }
 
-/// Returns the selection, its name, and the address of its page.
+/// Returns the selection of one target, or of all for `None`, with its name for headings and the address of
+/// the page to return to.
 fn selection(target: Option<TargetId>) -> (TargetSelection, String, String) {
     match target {
         Some(target) => {

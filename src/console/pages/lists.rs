@@ -71,6 +71,7 @@ impl ListQuery {
         render_row: impl Fn(&T) -> Html,
     ) -> Page {
         let path = title.to_lowercase();
+        // `q` is the search text, and `show` the selected filter.
         let (shown, links) = paged(rows, self.page, &path, &[("q", &self.q), ("show", &self.show)]);
         // The form is in the part that is never refreshed, so that it keeps what the user types.
         let fixed = html! {
@@ -171,10 +172,11 @@ async fn fetch_readings(context: &Context) -> BTreeMap<String, String> {
     let ask = |replica: ReplicaClient| async move {
         fetch_page::<CurrentReadings>(&replica, routes::CURRENT_READINGS, &[]).await
     };
-    let is_empty = |_: &CurrentReadings| false;
-    let Ok(answers) = context.responding().replicas.ask_all(ask, is_empty).await else {
+    let is_never_empty = |_: &CurrentReadings| false;
+    let Ok(answers) = context.responding().replicas.ask_all(ask, is_never_empty).await else {
         return BTreeMap::new();
     };
+    // The number of replicas that report each pair of a policy's name and its reading.
     let mut counts = BTreeMap::<(&String, &String), usize>::new();
     for reading in answers.by_url.iter().flat_map(|(_, page)| &page.readings) {
         *counts.entry(reading).or_default() += 1;

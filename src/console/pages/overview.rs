@@ -122,7 +122,8 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
 fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Html {
     // Returns the number of replicas that report a problem, or `None` if no agreement can be expected.
     let reported_by = |cause: &Problem| {
-        // A line borrows its problems from `health`, except those that the console has added.
+        // A line borrows its problems from `health`, so their addresses identify them. One that the console
+        // has added is not found there.
         let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause))?;
         let is_found_by_console = merged.reported_by == 0;
         let is_visible_to_one_replica = cause.kind.is_local();

@@ -64,6 +64,7 @@ pub(super) async fn section(context: &Context) -> Option<(Html, bool)> {
 /// Returns the overview's main heading. It is good only if there is no incident and every pipeline has been
 /// read.
 fn headline(Pipelines { engines, incidents }: &Pipelines) -> (Tone, String) {
+    // An incident either pages a person, or is only a warning.
     let pages = incidents.iter().filter(|incident| incident.is_page()).count();
     let total = format_count(engines.iter().filter_map(|engine| engine.pipelines).sum(), "pipeline");
     let unknown: usize = engines.iter().filter_map(|engine| engine.unknown).sum();
@@ -110,20 +111,21 @@ pub(crate) async fn ask(context: Context, subject: Result<Query<Subject>, QueryR
     context.respond(".", parameters(subject).map(|subject| form(&subject.name, &entered, None)))
 }
 
+/// Handles the submitted silence form. It returns to the overview, or shows the form again with the problem.
 pub(crate) async fn silence(
     context: Context,
     subject: Result<Query<Subject>, QueryRejection>,
     entered: Result<Form<Entered>, FormRejection>,
 ) -> Response {
     let Form(entered) = entered.unwrap_or_default();
-    match store(&context, subject, &entered).await {
+    match submit_silence(&context, subject, &entered).await {
         Ok(()) => Redirect::to(".").into_response(),
         Err(page) => context.respond(".", Err(page)),
     }
 }
 
 /// Validates the form, and sends the silence to the watcher. The error is the page to show instead.
-async fn store(
+async fn submit_silence(
     context: &Context,
     subject: Result<Query<Subject>, QueryRejection>,
     entered: &Entered,

@@ -139,10 +139,9 @@ pub(crate) async fn plan_cards(
         let index = root?.committee().index_of_key_id(key)?;
         Some(format!("{index} ({})", root?.operators().owner_of(index)?))
     };
-    let signers =
-        Vec::from_iter(BTreeSet::from_iter(certified.signers().iter().copied().filter_map(describe_signer)));
+    let sorted_signers = BTreeSet::from_iter(certified.signers().iter().copied().filter_map(describe_signer));
     let signers = match signer_names {
-        SignerNames::Shown => signers.join(", "),
+        SignerNames::Shown => Vec::from_iter(sorted_signers).join(", "),
         SignerNames::Hidden => "a quorum of replicas".to_owned(),
     };
     let risk = match plan.risk {

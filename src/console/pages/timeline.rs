@@ -117,10 +117,8 @@ pub(super) async fn timeline(
         // Only a complete history shows which state the target had at the start of the period.
         let is_known_from_start = history.as_ref().is_ok_and(History::is_complete);
         let caption = html! { "State of " (named_link("target", row.target.as_str())) span.muted { " as its agent reported it" } };
-        panels.push(Panel {
-            caption,
-            plot: Plot::States(states(&entries, row, is_known_from_start.then_some(start), end)),
-        });
+        let known_from = is_known_from_start.then_some(start);
+        panels.push(Panel { caption, plot: Plot::States(states(&entries, row, known_from, end)) });
     }
     let marks = marks_for(policies, &entries);
     html! {
@@ -159,7 +157,8 @@ fn round_down_to_step(start: UnixMillis, step_ms: u64) -> UnixMillis {
     UnixMillis::new(start.as_millis() / step_ms * step_ms)
 }
 
-/// Returns where the time axis starts. A young cluster has less to show than the whole period.
+/// Returns where the time axis starts: at the first reading or event, because a young cluster has less to
+/// show than the whole `period`.
 fn fit_start(
     panels: &[Panel],
     first_event: Option<UnixMillis>,
