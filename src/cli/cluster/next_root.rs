@@ -290,7 +290,8 @@ fn replace_replica(
     draft.write(file).map_err(draft_failure)
 }
 
-/// Adds an owner's signature to the next root. `after` is the file with the current root.
+/// Builds the next root from the file `draft`, and adds an owner's signature to the file `root`, which the
+/// owners pass around. `after` is the file with the current root.
 pub(crate) fn sign_next_root(
     draft: &Path,
     after: &Path,

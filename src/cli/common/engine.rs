@@ -67,6 +67,7 @@ impl EngineLoginArgs {
         self.password_file.clone().or_else(|| self.engine_token_file.clone())
     }
 
+    /// Returns the address and login of the engine at `url`. The secret's file is only named here, not read.
     pub(crate) fn access(&self, url: &str, proxy: &ProxyArgs) -> EngineAccess {
         EngineAccess {
             url: url.to_owned(),
@@ -116,6 +117,8 @@ impl EngineSourceArgs {
     }
 }
 
+/// Converts an error in the engine's access settings into a failure: a usage error if the address is at
+/// fault, and otherwise a configuration error.
 pub(crate) fn access_failure(error: AccessError) -> Failure {
     match error {
         AccessError::Address(_) => Failure::usage_error(error),

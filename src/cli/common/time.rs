@@ -42,7 +42,8 @@ pub(crate) fn parse_time(text: &str) -> Result<TypedTime, &'static str> {
     parse_in_zone(text, wall_clock(), TimeZone::try_system().ok())
 }
 
-/// Parses an age, a timestamp with an offset, or a civil time. `zone` is this machine's time zone, if known.
+/// Parses an age (`2h ago`), a timestamp with an offset (RFC 3339), or a date or time of day without one
+/// (`03:00`). `zone` is this machine's time zone, if known.
 fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<TypedTime, &'static str> {
     let text = text.trim();
     let from_timestamp = |time: Timestamp| {

@@ -23,16 +23,16 @@ pub(crate) async fn find(
     access: &AccessFlags,
 ) -> Vec<UnmatchedName> {
     let has_exceptions = genesis.patterns().iter().any(|pattern| !pattern.names.except.is_empty());
-    let mut listed = None;
     // Objects that a pattern excludes never become members, so only the engine's list has them.
     let needs_list = has_exceptions || matches!(known, KnownObjects::None);
+    let mut engine_list = None;
     if needs_list && let Some(team) = access.team() {
         let list = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list_objects(&team, genesis)));
         if let Ok(Ok(objects)) = list.await {
-            listed = objects;
+            engine_list = objects;
         }
     }
-    find_unmatched_names(genesis, listed.as_ref().map_or(known, KnownObjects::Listed))
+    find_unmatched_names(genesis, engine_list.as_ref().map_or(known, KnownObjects::Listed))
 }
 
 /// Prints the unmatched names. One that nearly matches an object is probably a typo, so it is a warning.

@@ -102,11 +102,11 @@ fn verify(arguments: &VerifyArguments, output: CliOutput) -> Result<ExitCode, Fa
 }
 
 async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let text = arguments.client().await?.fetch_offences().await?;
-    for status in &text.evidence {
+    let offences = arguments.client().await?.fetch_offences().await?;
+    for status in &offences.evidence {
         output.event(&EvidenceLine(status))?;
     }
-    if text.evidence.is_empty() {
+    if offences.evidence.is_empty() {
         output.human_line("no evidence against any replica")?;
     }
     Ok(ExitCode::Done)

@@ -85,12 +85,9 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
     let query =
         vec![("since", millis(since)), ("until", millis(until)), ("target", target), ("policy", policy)];
     let replicas = replicas.to_access().connect_to_all().await?;
-    let answers = replicas
-        .ask_all(
-            |replica| fetch_newest(replica, query.clone(), limit as usize),
-            |page| page.entries.is_empty(),
-        )
-        .await?;
+    let fetch = |replica| fetch_newest(replica, query.clone(), limit as usize);
+    let is_empty = |page: &HistoryPage| page.entries.is_empty();
+    let answers = replicas.ask_all(fetch, is_empty).await?;
     let pages: Vec<&HistoryPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     // An entry counts as confirmed if `answers.needed` replicas (f + 1) report it.
     let (lines, has_more) = merge(&pages, answers.needed, limit as usize);

@@ -150,7 +150,8 @@ async fn print_plans(
         output.event(&UnavailableLine { target, reason })?;
     }
     let count = plans.len();
-    // The history provides each plan's results. A plan has about four entries, so eight each leave a margin.
+    // The history provides each plan's outcome and effect. A plan has about four entries there, so asking for
+    // eight per plan leaves a margin.
     let max_entries = 8 * count;
     let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
     let page = fetch_newest(replica.clone(), query, max_entries).await;

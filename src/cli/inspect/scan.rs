@@ -148,7 +148,7 @@ pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
     }
 }
 
-/// Returns a receiver that prints a line of progress now and then, to standard error.
+/// Returns a callback that prints a line of progress to standard error, at most once per interval.
 fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
     let interval = if stderr().is_terminal() { TERMINAL_PROGRESS_INTERVAL } else { LOG_PROGRESS_INTERVAL };
     let printed_at = Cell::new(Instant::now());

@@ -181,8 +181,9 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
         let query = [("target", Some(target.to_owned()))];
         async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
     };
-    // Replicas of earlier releases do not serve proposals, so an error is not reported.
+    // A page without proposals still counts, so other replicas' "not found" cannot outvote it.
     let is_never_empty = |_: &ProposalsPage| false;
+    // Replicas of earlier releases do not serve proposals, so an error is not reported.
     let Ok(answers) = replicas.ask_all(fetch, is_never_empty).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
@@ -277,8 +278,8 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
     }
 }
 
-/// Writes when a reason ends. If that is at least a second away, it adds how long after the time `at`, which
-/// is the present for `None`.
+/// Writes when a reason ends, such as `, until TIME (5 min from now)`. The remaining time counts from `at`,
+/// or from the present for `None`, and is left out if it is less than a second.
 fn write_until(f: &mut fmt::Formatter<'_>, until: UnixMillis, at: Option<UnixMillis>) -> fmt::Result {
     let (now, when) = match at {
         Some(at) => (at, "later"),

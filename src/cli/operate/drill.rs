@@ -173,7 +173,9 @@ async fn await_report(session: &OperatorSession, request: Digest) -> Result<Dril
     };
     let (overview, statuses) = session.replicas.await_conduct_overview(is_over).await?;
     let measured = statuses.into_iter().filter_map(|status| {
-        Some((status.replica, status.drill.filter(|report| report.request == request)?))
+        // A replica may have no measurements, or only those of another drill.
+        let report = status.drill.filter(|report| report.request == request)?;
+        Some((status.replica, report))
     });
     Ok(DrillSummary {
         request,

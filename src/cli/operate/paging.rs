@@ -232,7 +232,8 @@ async fn post_to_each<T: DeserializeOwned + Send + 'static>(
 }
 
 impl Answers {
-    /// Builds the lines for each URL's response. `describe` builds those for a successful one.
+    /// Builds the lines for each URL's response. `describe` builds those for a successful one. With
+    /// `tolerates_unknown_name`, a server that does not know the name counts as skipped, not as failed.
     fn new<T>(
         responses: Vec<(String, Result<T, PagingRefusal>)>,
         tolerates_unknown_name: bool,
@@ -263,11 +264,14 @@ fn refusal_line(refusal: &PagingRefusal, tolerates_unknown_name: bool) -> Result
 /// Prints the lines, and derives the exit code. `failure` is the message for the case that nothing succeeded.
 fn report(answers: &Answers, output: CliOutput, failure: &'static str) -> Result<ExitCode, Failure> {
     answers.lines.iter().try_for_each(|line| output.event(line))?;
+    // A skipped line has an error too. It is no success, but does not degrade the success of others.
+    let has_success = answers.lines.iter().any(|line| line.error.is_none());
+    let has_failure = answers.lines.iter().any(|line| line.error.is_some() && !line.skipped);
     if answers.are_all_refused {
         Err(Failure::refusal_error(anyhow!(failure)))
-    } else if answers.lines.iter().all(|line| line.error.is_some()) {
+    } else if !has_success {
         Err(Failure::operation_error(anyhow!(failure)))
-    } else if answers.lines.iter().any(|line| line.error.is_some() && !line.skipped) {
+    } else if has_failure {
         Ok(ExitCode::Degraded)
     } else {
         Ok(ExitCode::Done)

@@ -125,6 +125,7 @@ pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<Ex
     }
 }
 
+/// Prints the recent proposals, oldest first, for `target` or else for all targets.
 async fn list(
     target: Option<TargetId>,
     replicas: ReplicaQueryArgs,
@@ -169,6 +170,9 @@ async fn find_and_decide(
 }
 
 /// Signs a decision on a proposal, and prints the proposal afterwards.
+///
+/// `before` is the proposal's status before the decision. `action` builds the decision from the proposal's
+/// target and ID.
 pub(super) async fn decide(
     session: &OperatorSession,
     before: &ProposalStatus,
@@ -185,6 +189,8 @@ pub(super) async fn decide(
     Ok(output.event(&ProposalEvent { status: &status })?)
 }
 
+/// Runs `quorate proposer`, which lists, enables or disables proposers: the scripts and AI agents that may
+/// propose changes.
 pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         ProposerCommand::List(replicas) => {

@@ -169,7 +169,8 @@ async fn fetch_check(
 ) -> Result<ProposalCheck, Failure> {
     let is_starting =
         |check: &ProposalCheck| check.refusal.as_ref().is_some_and(|refusal| refusal.limit == "starting");
-    // A replica's answer is `None` if it does not know the target, and that counts as an answer too.
+    // `fetch_agreed` keeps waiting if this returns `None`. A replica's own answer is `None` if it does not
+    // know the target, and is passed on as `Some(None)`.
     let skip_while_starting = |answer: Option<ProposalCheck>| {
         if answer.as_ref().is_some_and(is_starting) { None } else { Some(answer) }
     };
@@ -183,6 +184,7 @@ async fn fetch_check(
 }
 
 /// Returns the exit code for a proposal's outcome, or `None` if the command should keep following it.
+/// `waits_for_approval` is `--wait`; without it, a proposal that needs approval ends the command.
 fn final_exit_code(status: &ProposalStatus, waits_for_approval: bool) -> Option<ExitCode> {
     match status.proposal.state {
         ProposalState::Waiting if waits_for_approval => None,

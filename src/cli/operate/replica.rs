@@ -133,6 +133,7 @@ fn parse_sensitivity(name: &str) -> Result<Sensitivity, &'static str> {
 }
 
 impl SettingFlags {
+    /// Returns `settings` with the values of the given flags. Omitted flags keep their current values.
     fn apply_to(&self, settings: ConductSettings) -> ConductSettings {
         ConductSettings {
             respond: self.respond.map_or(settings.respond, |flag| flag == OnOffFlag::On),

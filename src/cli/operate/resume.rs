@@ -62,12 +62,13 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
         })?;
     }
     if arguments.recovery_only {
-        // FOLD-N8: recovering from a lost quorum stops every target. No operator signs those stops, so their
-        // key ID is zero.
+        // Keep only the stops from a recovery. Recovering from a lost quorum stops every target (FOLD-N8). No
+        // operator signs those stops, so their key ID is zero.
         for target_stops in stops.stops.values_mut() {
             target_stops.retain(|stop| stop.keyid == KeyId::ZERO);
         }
-        // Submit nothing then: a request without stops means "clear the targets' halts and backoffs".
+        // If none is left, submit nothing. A request without stops would not be harmless, because it clears
+        // the targets' halts and backoffs.
         if stops.stops.values().all(Vec::is_empty) {
             output.human_line("nothing to resume: no target has a stop from a recovery")?;
             return Ok(ExitCode::Done);

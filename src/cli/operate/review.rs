@@ -220,11 +220,12 @@ impl ReviewRun {
         Ok(())
     }
 
+    /// Shows a proposal, and signs its approval or rejection if the operator chooses one.
     async fn review_proposal(&mut self, status: &ProposalStatus) -> Result<(), Failure> {
         let output = self.output;
         output.event(&ProposalEvent { status })?;
         let Some((word, session)) = self.ask(&["approve", "reject"]).await? else { return Ok(()) };
-        let action: fn(_, _) -> _ = if word == "approve" {
+        let action: fn(_, _) -> ProposalAction = if word == "approve" {
             |target, proposal| ProposalAction::Approve { target, proposal }
         } else {
             |target, proposal| ProposalAction::Reject { target, proposal }

@@ -290,6 +290,7 @@ struct DiscoveryReport<'a> {
 }
 
 impl<'a> DiscoveryReport<'a> {
+    /// Describes the proposed changes to one `kind` of target, which is the common prefix of their names.
     fn from_proposal(kind: &'a str, proposal: &'a DiscoveryProposal) -> Self {
         let DiscoveryProposal { added, removed, unchanged, passed_over, table, text: _ } = proposal;
         let state = |found: DiscoveredState| match found {

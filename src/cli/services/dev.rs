@@ -114,14 +114,15 @@ pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Fail
     let mut first_request = watch_shutdown_requests();
     let mut second_request = first_request.clone();
     let (interrupt, interrupted) = watch::channel(false);
+    let forward_first_request = async {
+        wait_for_request_count(&mut first_request, AskedToEnd::Once).await;
+        interrupt.send_replace(true);
+        // This never finishes, so that `run_cluster` can shut down cleanly.
+        std::future::pending::<()>().await;
+    };
     let done = tokio::select! {
         done = run_cluster(arguments, output, interrupted) => done,
-        () = async {
-            wait_for_request_count(&mut first_request, AskedToEnd::Once).await;
-            interrupt.send_replace(true);
-            // This branch never finishes, so that `run_cluster` can shut down cleanly.
-            std::future::pending::<()>().await;
-        } => Ok(ExitCode::Done),
+        () = forward_first_request => Ok(ExitCode::Done),
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
         () = wait_for_request_count(&mut second_request, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
@@ -254,6 +255,8 @@ fn write_ready_file(path: &Path, info: &ReadyInfo) -> Result<(), Failure> {
     })
 }
 
+/// Converts an error of the development cluster into a failure with the matching exit code. `DevError::Plan`
+/// is about the cluster's settings and directory, not about a signed plan.
 fn dev_failure(error: DevError) -> Failure {
     match &error {
         DevError::Config(_) | DevError::Incomplete(_) => Failure::config_error(error),

@@ -168,6 +168,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         arguments.kafka.clone().attach(&mut relay)?;
         log_recovery(relay.recovery());
         let (stop, stopped) = watch::channel(false);
+        // Each server gets copies of the sockets, so that the originals stay open when it stops.
         let listeners: Result<_, _> =
             sockets.iter().map(|socket| socket.try_clone().and_then(TcpListener::from_std)).collect();
         let listeners = listeners.map_err(Failure::operation_error)?;
@@ -216,6 +217,7 @@ async fn open_sockets(
     Ok(sockets)
 }
 
+/// Logs the data that was truncated, lost or dropped when the relay opened its queue.
 fn log_recovery(recovery: &QueueRecovery) {
     if recovery.torn_bytes > 0 {
         let bytes = recovery.torn_bytes;

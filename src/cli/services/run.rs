@@ -48,7 +48,7 @@ pub struct RunArgs {
 /// Runs the replica.
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
-    // The file's paging settings are kept unchanged, for the comparison after a reload request.
+    // `--page-after` changes only a copy of the paging settings, because a reload compares the originals.
     let (config, on_call_in_file) = read_replica_settings(&arguments.replica)
         .map_err(|error| config_failure(error, arguments.replica.config.is_some()))?;
     let mut on_call = on_call_in_file.clone();
@@ -171,7 +171,8 @@ fn config_failure(error: ConfigError, has_file: bool) -> Failure {
     }
 }
 
-/// Rereads the configuration and logs the changed settings that need a restart.
+/// Rereads the configuration and logs the changed settings that need a restart. `running` and `on_call` are
+/// the replica's and the paging settings as they were read at startup.
 fn log_config_changes(running: &ReplicaConfig, on_call: &OnCallSettings, flags: &ReplicaFlags) {
     let changed_keys = read_replica_settings(flags).map(|(now, on_call_now)| {
         let mut keys = running.changed_keys(&now);
@@ -191,6 +192,7 @@ fn log_config_changes(running: &ReplicaConfig, on_call: &OnCallSettings, flags: 
     }
 }
 
+/// Converts a replica's error into a failure, with the matching exit code and a hint on how to recover.
 pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
     match &error {
         ReplicaError::Config(_)

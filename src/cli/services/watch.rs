@@ -82,9 +82,12 @@ pub(crate) struct WatchArgs {
     reach: ClientFlags,
 }
 
+/// Runs the watcher until shutdown is requested.
 pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let settings = arguments.into_settings()?;
-    if settings.cluster.report_file.is_some() && settings.delivery.has_heartbeat() {
+    // Only a watcher under `quorate up` writes a report for a replica.
+    let runs_beside_replica = settings.cluster.report_file.is_some();
+    if runs_beside_replica && settings.delivery.has_heartbeat() {
         drop(output.warn(
             "the watcher's heartbeat continues while the replica's pages fail; move `heartbeat_url_file` to the \
              replica's file, where it covers both",
@@ -134,7 +137,7 @@ impl WatchArgs {
             delivery.extend(on_call.delivery);
             let has_own_address = self.http.or(file.http).is_some();
             if !has_own_address && !may_take_default_address(&config) {
-                default_address.set_port(0);
+                default_address.set_port(0); // The system chooses a free port.
             }
             beside = Some(config);
         }

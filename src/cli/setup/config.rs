@@ -104,6 +104,7 @@ pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) 
         let has_warnings = print_report(&check_watch_file(&file, asks_engines)?, output)?;
         return exit_code(&file, has_warnings && strict);
     }
+    // `check_file` handles only policy files and replicas' files.
     let is_policy = !AgentFile::is_config_file(&file)
         && matches!(check_file(&file).map_err(Failure::config_error)?, ValidatedFile::Policy(_));
     let has_warnings = if is_policy {
@@ -114,7 +115,8 @@ pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) 
     exit_code(&file, has_warnings && strict)
 }
 
-/// Prints the result, and returns whether it has warnings.
+/// Checks any kind of configuration file without the network, and prints the result. Returns whether it has
+/// warnings.
 fn check_offline(file: &Path, output: CliOutput) -> Result<bool, Failure> {
     let report = if WatchFile::is_watch_file(file) {
         let asks_engines = false;

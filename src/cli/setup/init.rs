@@ -107,6 +107,8 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let policies = PolicyFile::read(policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
 
+    // Each replica has a peer address and an HTTP address. `--replica` lists them, and without it,
+    // `--replicas` is the number of replicas to place on this machine.
     let addresses = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port).ok_or_else(|| {
             Failure::usage_error(anyhow::anyhow!(
@@ -157,6 +159,7 @@ pub(crate) fn local_addresses(replicas: u16, base_port: u16) -> Option<Vec<(Sock
     (0..replicas).map(ports).collect()
 }
 
+/// Converts an error in creating a cluster's files into a failure with the matching exit code.
 pub(crate) fn bootstrap_failure(error: BootstrapError) -> Failure {
     match &error {
         BootstrapError::NoSuchOwner(_) => Failure::config_error(error).with_hint(

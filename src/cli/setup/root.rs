@@ -284,6 +284,8 @@ impl RootSummary {
     }
 }
 
+/// Returns a line for each relay, with the sources that it may carry and their owners, followed by the lines
+/// of [`describe_proposers`].
 fn describe_relays_and_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
     let relays = genesis.relays.iter().map(|relay| {
         let sources: Vec<String> = relay

@@ -109,6 +109,8 @@ pub fn run(arguments: &TokenArgs, output: CliOutput) -> Result<ExitCode, Failure
     Ok(ExitCode::Done)
 }
 
+/// Generates a token, and adds its hash to the server's token file. The token itself goes to `--out`, or else
+/// is printed.
 fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failure> {
     let TokenCreateArgs { file, name, scope, sources, expires, out } = create;
     let token = Token::generate().map_err(Failure::operation_error)?;
@@ -137,6 +139,7 @@ fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failu
     Ok(())
 }
 
+/// Writes the token to a file that must not exist yet, and that only its owner can read. Returns `path`.
 fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a PathBuf, Failure> {
     let failed = |error| {
         let error = anyhow::Error::new(error).context(format!("cannot write {}", path.display()));

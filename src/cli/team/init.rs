@@ -136,12 +136,12 @@ pub(crate) async fn run(
     let directory = TeamDirectory::locate(directory);
     let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
 
-    // A team that only scales Deployments passes a kubeconfig for its agent alone. It may have no pipelines,
+    // A team that only scales Deployments passes just a kubeconfig, for its agent. It may have no pipelines,
     // and its watcher would then page about the empty list.
-    let may_be_for_agent =
+    let may_need_no_watcher =
         watch_file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
     let has_policies = genesis.declarations().next().is_some();
-    if may_be_for_agent && has_policies {
+    if may_need_no_watcher && has_policies {
         remove_watcher_without_pipelines(&directory, output).await?;
     }
     print_first_scan(&directory, output).await?;

@@ -169,6 +169,7 @@ async fn start_console(
     output: CliOutput,
 ) -> Result<quorate_console::RunningConsole, Failure> {
     let access = cluster_access(directory, Profile::read(&directory.profile())?.operator_key);
+    // Wait until a replica serves its policies.
     let mut failures = 0;
     while let Err(error) = access.connect_to_one().await?.fetch_policies().await {
         failures += 1;

@@ -155,7 +155,8 @@ fn analyze_directory(
     detector: &SeriesDetector,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    // The parser requires `--out` or `--report`, so only `--report` can make this fail.
+    // A directory needs `--out` and no `--report`. The parser requires one of the two, so a missing `--out`
+    // also means that `--report` was given.
     let (Some(out), None) = (&arguments.out, &arguments.report) else {
         return Err(Failure::usage_error(anyhow!("--report draws one recording, but --in is a directory")));
     };
@@ -178,6 +179,7 @@ fn analyze_directory(
     }
 }
 
+/// Creates the detector that `--detector` selects, with the settings of the other flags.
 fn build_detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
     Ok(match arguments.detector {
         DetectionMethod::Novelty => {

@@ -173,7 +173,7 @@ fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
     Ok(JobTime { column, micros })
 }
 
-/// Parses a decimal number of milliseconds without rounding: `0.5` gives 500.
+/// Parses a decimal number of milliseconds into microseconds, without rounding: `0.5` gives 500.
 fn parse_millis_as_micros(number: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
@@ -478,6 +478,8 @@ struct BacktestEndRecord<'a> {
 }
 
 impl<'a> BacktestEndRecord<'a> {
+    /// Summarizes a finished run that began at the simulated time `start_ms`. The `observer` adds the
+    /// policies that made no plan, and its warnings.
     fn new(
         start_ms: UnixMillis,
         finished: &'a BacktestResult,

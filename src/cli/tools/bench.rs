@@ -261,8 +261,10 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
             }
         }
         BenchSubcommand::Evidence => output.event(&evidence::measure())?,
+        // This measures the circuit breakers that guard a process's dependencies.
         BenchSubcommand::Edges => output.event(&circuit_breaker::measure())?,
-        // The last two are child processes of other benchmarks, which read their JSON output.
+        // The last two are child processes of other benchmarks, which read their JSON output: a consensus
+        // replica, and an ingest endpoint (`Door`).
         BenchSubcommand::Replica(BenchReplicaArgs { place, replicas, protocol, journal }) => {
             let config = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
             consensus::run(config, |text| DRIVER.record(text)).await.map_err(Failure::operation_error)?;
@@ -275,6 +277,8 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
     Ok(ExitCode::Done)
 }
 
+/// Runs the consensus benchmark once for each number of commands in flight (`outstanding`), and prints a row
+/// for each.
 async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> Result<(), Failure> {
     let ConsensusArguments { replicas, protocol, outstanding, seconds, command_bytes, one_down, dir } =
         arguments;
@@ -334,6 +338,8 @@ impl fmt::Display for ConsensusBenchRow {
     }
 }
 
+/// Measures how fast telemetry is decoded, and then the ingest endpoint: at full speed, over gRPC if that is
+/// requested, and at each of the fixed rates.
 async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Result<(), Failure> {
     let duration = Duration::from_secs(arguments.seconds.into());
     output.human_line(format_args!(
@@ -359,6 +365,7 @@ async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Resul
     Ok(())
 }
 
+/// Measures the latency from a window's last sample to the applied plan, in a temporary cluster.
 async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<(), Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
@@ -405,6 +412,7 @@ impl fmt::Display for CycleReport {
     }
 }
 
+/// Runs the selected scenarios (`rows`), or else all of them, on a temporary cluster with many targets.
 async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<(), Failure> {
     let FleetArguments { rows, targets, windows, cluster } = arguments;
     let ClusterArguments { replicas, base_port, otlp_port, dir } = cluster;
@@ -414,7 +422,8 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<(
         wait_for_shutdown_request().await;
         interrupt.send_replace(true);
     });
-    let rows = if rows.is_empty() { clap::ValueEnum::value_variants().to_vec() } else { rows };
+    let all_rows = clap::ValueEnum::value_variants();
+    let rows = if rows.is_empty() { all_rows.to_vec() } else { rows };
     let setting = fleet::FleetBenchConfig {
         folder: directory.path().to_owned(),
         replicas,
@@ -439,6 +448,7 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<(
     Ok(print_result?)
 }
 
+/// Runs the history benchmark on one temporary replica, and prints each result as it arrives.
 async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<(), Failure> {
     let HistoryArguments { targets, plans, no_database, base_port, dir } = arguments;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;

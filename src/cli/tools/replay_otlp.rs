@@ -144,6 +144,7 @@ pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCod
         let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
         return Err(Failure::operation_error(error));
     };
+    // OTLP times are in nanoseconds, so `first` and `started` are too.
     let nanos_per_milli = 1_000_000;
     let started = wall_clock().as_millis().saturating_mul(nanos_per_milli);
     let replay = OtlpReplayer {
@@ -248,6 +249,7 @@ impl OtlpReplayer {
     }
 }
 
+/// Shifts the times in a recorded request's body to those of the replay, and posts it to the URL `to`.
 async fn send_recorded_request(
     client: &HttpClient,
     to: &str,

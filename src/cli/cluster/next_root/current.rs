@@ -123,8 +123,10 @@ fn read_genesis_rules(root_file: &Path, root: &VerifiedRoot) -> Option<u32> {
     (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
 }
 
-/// Returns `known_rules`, or else the oldest version that the root allows. Warns if the draft sets no version
-/// and so would get that guess, because replicas refuse older rules only after the owners have signed.
+/// Returns `known_rules`, the version in force, or else the oldest version that the root allows.
+///
+/// If the draft sets no version either, it gets that guess, which may be older than the version in force.
+/// That gets a warning now, because the replicas would refuse the root only after the owners have signed it.
 fn rules_or_lower_bound(
     known_rules: Option<u32>,
     draft_rules: Option<u32>,

@@ -49,8 +49,9 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 
 /// Prints what the draft in `file` would change, with warnings for the owners. Creates the draft from the
 /// current membership if the file does not exist.
-/// `unheard` lists the targets whose agent has not identified itself to any replica.
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
+    // `unheard` lists the targets whose agent has not identified itself to any replica. `rules` is the
+    // version in force, if known.
     let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated, policies } =
         current;
     let mut draft = match Draft::read(file).map_err(Failure::config_error)? {
@@ -244,15 +245,15 @@ fn current_addresses(current: &Root, reported: &[String], draft: &Root) -> Vec<S
 /// Returns one line for each difference between two committees.
 fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
-    let mut compare = |prefix: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
+    let mut list_removed_and_added = |prefix: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
         changes.extend(before.difference(&after).map(|gone| format!("- {prefix}{gone}")));
         changes.extend(after.difference(&before).map(|new| format!("+ {prefix}{new}")));
     };
     let names = |names: &[String]| names.iter().cloned().collect();
-    compare("owner ", names(&before.owners), names(&after.owners));
-    compare("operator ", names(&before.operators), names(&after.operators));
+    list_removed_and_added("owner ", names(&before.owners), names(&after.owners));
+    list_removed_and_added("operator ", names(&before.operators), names(&after.operators));
     // These lines describe themselves, so they need no prefix.
-    compare("", names(&before.access), names(&after.access));
+    list_removed_and_added("", names(&before.access), names(&after.access));
     let replaced_keys =
         after.keys.iter().filter(|(holder, key)| before.keys.get(*holder).is_some_and(|old| old != *key));
     changes.extend(replaced_keys.map(|(holder, key)| format!("{holder} has a new key: {key}")));

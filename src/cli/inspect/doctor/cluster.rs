@@ -123,7 +123,7 @@ fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &
         }
         found
     };
-    for (replicas, difference) in group(statuses, differences) {
+    for (replicas, difference) in group_replicas_by_text(statuses, differences) {
         report.fail(
             "replicas",
             format_args!("{replicas}: {difference}"),
@@ -157,6 +157,7 @@ fn check_databases(statuses: &[&StatusSnapshot], report: &mut Report) {
 /// Reports a failure for the targets in act mode whose agent has never connected. The replicas themselves
 /// report a silent agent only after a minute.
 fn check_agents_have_connected(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
+    // These targets need no failure here, because their agent has connected or they are reported already.
     let mut accounted_for = BTreeSet::new();
     for row in statuses.iter().flat_map(|status| &status.targets) {
         let has_connected = row.agent_asked_ms.is_some();
@@ -181,7 +182,7 @@ fn check_versions(statuses: &[&StatusSnapshot], report: &mut Report) {
     let other_version = |status: &StatusSnapshot| {
         if status.version == own_version { Vec::new() } else { vec![status.version.clone()] }
     };
-    for (replicas, version) in group(statuses, other_version) {
+    for (replicas, version) in group_replicas_by_text(statuses, other_version) {
         let detail = format_args!("{replicas}: version {version}, but this program is {own_version}");
         report.warn("versions", detail, "finish the upgrade (docs/upgrade.md)");
     }
@@ -223,7 +224,7 @@ async fn fetch_configuration(
 
 /// Groups the replicas by the texts that `texts` returns for their statuses. Returns one pair for each
 /// distinct text, such as `("r0, r2", "it belongs to another cluster")`.
-fn group(
+fn group_replicas_by_text(
     statuses: &[&StatusSnapshot],
     texts: impl Fn(&StatusSnapshot) -> Vec<String>,
 ) -> Vec<(String, String)> {
@@ -246,14 +247,15 @@ fn check_operators(
     report: &mut Report,
 ) {
     let operators = root.operators();
-    // A suspension counts if f + 1 replicas report it, or all that respond if those are fewer.
+    // A suspension counts if f + 1 replicas report it, so that one of them is honest. If fewer respond, all
+    // of them must report it.
     let needed = root.committee().size().weak_quorum().min(statuses.len());
     let is_suspended =
         |name| statuses.iter().filter(|status| status.suspended.contains(name)).count() >= needed;
-    let suspended =
+    let suspended_keys =
         operators.iter().filter(|(_, operator)| is_suspended(&operator.name)).map(|(key, _)| key).collect();
     let uncontrolled =
-        genesis.targets.iter().filter(|target| !operators.can_stop_and_resume(target, &suspended));
+        genesis.targets.iter().filter(|target| !operators.can_stop_and_resume(target, &suspended_keys));
     let names = format_truncated_names(uncontrolled.map(|target| &target.id));
     let add_one = "add an operator with the next root (docs/deploy.md)";
     if !names.is_empty() {
@@ -268,7 +270,7 @@ fn check_operators(
         return report.otherwise_pass("operators", "every target has an operator who can stop and resume it");
     };
     match operators.find_by_key(key) {
-        Some(me) if !suspended.contains(&key) => report.otherwise_pass(
+        Some(me) if !suspended_keys.contains(&key) => report.otherwise_pass(
             "operators",
             format_args!("you are {} of {}: {}", me.name, me.owner, operators.scope_of(key)),
         ),

@@ -15,6 +15,7 @@ use quorate_runtime::{causes::error_chain, secret_file::open_secret};
 
 const SECRET_EXTENSIONS: [&str; 4] = ["key", "token", "password", "url"];
 
+/// Lists the files in `directory` whose extension marks them as secrets, sorted by name.
 fn list_secret_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let is_secret = |path: &PathBuf| {
         path.is_file()

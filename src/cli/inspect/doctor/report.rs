@@ -60,6 +60,7 @@ impl Report {
         }
     }
 
+    /// Prints each check and the totals. Returns the exit code for the worst outcome.
     pub(super) fn print(&self, output: CliOutput) -> Result<ExitCode, Failure> {
         self.0.iter().try_for_each(|check| output.event(check))?;
         let count = |outcome| self.0.iter().filter(|check| check.outcome == outcome).count();

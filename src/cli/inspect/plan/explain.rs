@@ -69,7 +69,7 @@ pub(super) fn run(
 
     let context = CheckContext::from_snapshot(&snapshot, findings);
     let certified = loaded.certified.as_deref();
-    let mut overridden_by = overridden_policies(&planned.report);
+    let mut losers_by_winner = overridden_policies(&planned.report);
     for (event, plan) in plans {
         let index = policy_index(plan);
         if index.is_some_and(|index| hidden.contains(&index)) {
@@ -77,7 +77,7 @@ pub(super) fn run(
         }
         // If several policies tried to change the target, the plan lists those that lost.
         let overridden =
-            index.and_then(|index| overridden_by.remove(&policies[index].name)).unwrap_or_default();
+            index.and_then(|index| losers_by_winner.remove(&policies[index].name)).unwrap_or_default();
         print_source_proposal(plan, &snapshot, output)?;
         output.event(&PlanExplanation::new(event, plan, &snapshot, &context, overridden, certified))?;
     }
@@ -311,10 +311,8 @@ impl PlanExplanation {
         let body = plan.to_bytes();
         // A cycle can produce several plans and advice. Compare only the one with the certified plan's policy
         // and target.
-        let certified = certified.filter(|certified| {
-            let named = from_strict_json::<Plan>(certified);
-            named.is_ok_and(|named| (&named.target, named.policy) == (&plan.target, plan.policy))
-        });
+        let is_counterpart = |other: Plan| other.target == plan.target && other.policy == plan.policy;
+        let certified = certified.filter(|bytes| from_strict_json::<Plan>(bytes).is_ok_and(is_counterpart));
         let target = snapshot.genesis.target(&plan.target);
         let rate_limits = target.map_or(String::new(), |target| {
             format!(
@@ -416,6 +414,7 @@ fn describe_expression_parts(
     findings: &[Finding],
 ) -> Vec<String> {
     let Condition::Expression { expression, .. } = condition else { return Vec::new() };
+    // The range of possible values of each input, or `None` if its reading has no value.
     let ranges: Vec<Option<ValueRange>> =
         readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     let finding_holds = |policy: &str| {
@@ -485,6 +484,7 @@ fn describe_plan_history(state: &TargetState) -> String {
             policies.join(", ")
         ),
     };
+    // The records count whether each policy's applied plans made its symptom better or worse.
     for (policy, record) in &state.records {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: notified_symptom_start } =
             record;

@@ -98,6 +98,8 @@ struct ReplayedPlan {
 }
 
 impl ReplayedPlan {
+    /// Describes a recomputed plan, whose bytes are `body`. `compared` is whether they were found to equal
+    /// those of a certified plan.
     fn from_plan(plan: &Plan, body: &[u8], compared: bool) -> Self {
         Self {
             target: plan.target.clone(),

@@ -105,6 +105,9 @@ pub(super) struct LoadedBundle {
 
 impl BundleSource {
     /// Loads the evidence bundle from the `--bundle` file if one is given, and otherwise from a replica.
+    ///
+    /// `plan` is the file of a certified plan to compare with. It is read only with `--bundle`, because a
+    /// replica serves the plan too.
     pub(super) fn load_bundle(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
         let Some(path) = &self.bundle else {
             return run_async(fetch_plan_and_bundle(&self));

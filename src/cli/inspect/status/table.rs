@@ -130,7 +130,8 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
     for status in statuses(lines) {
         for finding in &status.findings {
-            // A finding comes from a policy, contradicts a receipt (`claim`), or is about the control loop.
+            // A finding comes from a policy, or disputes what an agent's receipt claims. If it does neither,
+            // it is about the control loop, and `about` is `None`.
             let about = finding.policy.as_deref().or(finding.claim.as_deref());
             let key = (about, finding.symptom.as_str(), finding.since_ms);
             let (_, replicas) = findings.entry(key).or_insert((finding, Vec::new()));
@@ -198,8 +199,11 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     // In a large fleet, leave out the targets that need no attention.
     let total = reports.len();
     if total > MAX_SECTION_LINES {
-        let answered = statuses(lines).count();
-        reports.retain(|report| report.target.mode != Mode::Act || report.replicas.len() != answered);
+        let responding = statuses(lines).count();
+        let is_active_on_all_replicas = |report: &TargetReport<'_>| {
+            report.target.mode == Mode::Act && report.replicas.len() == responding
+        };
+        reports.retain(|report| !is_active_on_all_replicas(report));
         writeln!(
             f,
             "targets: {} are active according to all replicas; `-o jsonl` lists them",
@@ -406,6 +410,7 @@ fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusRes
     Ok(())
 }
 
+/// Writes the last line: how many replicas are ready, and the quorum according to the first that responded.
 fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let statuses: Vec<_> = statuses(lines).collect();
     let ready = statuses.iter().filter(|status| status.is_ready()).count();

@@ -88,9 +88,13 @@ pub(super) async fn apply(
 /// Prints the targets that each template covers, and any warnings about them.
 fn print_coverage(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
     let Some(mut coverage) = wanted.coverage_report() else { return Ok(()) };
-    // A new mode changes no template's targets, and a list of all templates would look as if all had changed.
+    // Leave out the templates if only policies' modes change, as with `quorate policy enable`. That changes
+    // no template's targets, and a list of all templates would look as if all had changed.
     let mut other_changes = wanted.diff.clone();
-    other_changes.policies.retain(|entry| !entry.keys.keys().eq(["then.mode"]));
+    other_changes.policies.retain(|entry| {
+        let changes_only_mode = entry.keys.keys().eq(["then.mode"]);
+        !changes_only_mode
+    });
     if other_changes.is_empty() {
         coverage.templates.clear();
     }
@@ -171,8 +175,8 @@ pub(super) async fn report_unmatched_names(
     unmatched::print(&unmatched::find(&wanted.preview(), KnownObjects::Members, access).await, output)
 }
 
-/// Warns about each proposal that holds a target which the change removes, because its earlier state would
-/// never be restored.
+/// Warns if the change removes a target that a proposal holds, which means keeps in a temporary state. The
+/// target's earlier state would then never be restored.
 pub(super) async fn warn_of_ended_holds(
     wanted: &PolicyChange,
     replicas: &ClusterConnection,
@@ -182,7 +186,9 @@ pub(super) async fn warn_of_ended_holds(
     let proposals = Box::pin(replicas.fetch_proposals()).await.unwrap_or_default().proposals;
     for held in proposals.iter().map(|status| &status.proposal).filter(|proposal| proposal.holds_target()) {
         let target = &held.change.target;
-        if wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none() {
+        let is_removed =
+            wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none();
+        if is_removed {
             output.warn(format_args!(
                 "removing {target} ends {}, so nothing will return it to {}; do that in the engine",
                 held.label(),

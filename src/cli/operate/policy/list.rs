@@ -58,6 +58,7 @@ pub(super) async fn run(replicas: ReplicaQueryArgs, output: CliOutput) -> Result
     Ok(ExitCode::Done)
 }
 
+/// Returns the word for an action in the ACTION column. Adding a negative number of slots shrinks a pool.
 const fn describe(change: ActionKind) -> &'static str {
     match change {
         ActionKind::AddSlots(..0) => "shrink",

@@ -184,9 +184,11 @@ fn needs_members(outline: &Genesis) -> bool {
     !outline.templates().is_empty() || !outline.patterns().is_empty()
 }
 
-/// Fetches a replica's series, and its policies if needed. Without `--replica`, it tries each replica in
-/// `QUORATE_REPLICAS` (`listed`), or else those in the root. If none responds, it adds a warning and returns
-/// an empty state.
+/// Fetches a replica's series, and its policies if needed.
+///
+/// Without `--replica`, it tries each replica in `QUORATE_REPLICAS` (`arguments.listed`), or else those in
+/// the root. If none responds, it adds a warning and returns an empty state. If there is none to try, the
+/// check is offline, and the state is empty without a warning.
 async fn fetch_series_and_policies(
     arguments: &PolicyCheckArgs,
     needs_policies: bool,
@@ -197,10 +199,11 @@ async fn fetch_series_and_policies(
         return fetch_state(&arguments.access, Some(replica), needs_policies).await;
     }
     let mut last_failure = None;
+    // Each candidate is a replica's URL, or `None` for the API addresses in the root.
     let mut candidates: Vec<Option<&str>> =
         arguments.listed.iter().filter(|url| !url.is_empty()).map(|url| Some(url.as_str())).collect();
     if arguments.listed.is_empty() && arguments.access.access_to(&arguments.listed).has_key_and_addresses() {
-        candidates.push(None); // Use the API addresses in the root.
+        candidates.push(None);
     }
     for replica in candidates {
         match fetch_state(&arguments.access, replica, needs_policies).await {
@@ -494,6 +497,7 @@ fn long_learning_hours(policy: &Policy, interval_seconds: u64) -> Option<u64> {
     if !detection.fires_on_single_value() {
         return None;
     }
+    // All other detectors are estimated with the warm-up of the outlier detector.
     let method = if matches!(**detection, DetectorSpec::LevelShift) {
         DetectionMethod::LevelShift
     } else {
@@ -506,7 +510,7 @@ fn long_learning_hours(policy: &Policy, interval_seconds: u64) -> Option<u64> {
 /// Explains why a selector matches no series: no series has its name, none its source, or none its
 /// attributes.
 fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> String {
-    let keys = || known.series.iter().map(|posted| &posted.key);
+    let keys = || known.series.iter().map(|series| &series.key);
     let named: Vec<&SeriesKey> = keys().filter(|key| key.name == selector.name).collect();
     let Some(first) = named.first() else {
         let near = suggestion_suffix(&selector.name, keys().map(|key| key.name.as_str()));

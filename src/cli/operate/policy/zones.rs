@@ -22,7 +22,7 @@ pub(super) struct ZonesArgs {
     until: Option<Date>,
 }
 
-/// Writes the offsets from now until `--until` into the policy file.
+/// Writes the UTC offsets of the calendars' time zones, from now until `--until`, into the policy file.
 pub(super) fn run(
     ZonesArgs { file: path, until }: &ZonesArgs,
     output: CliOutput,

@@ -196,6 +196,7 @@ impl fmt::Display for CaseReport<'_> {
             writeln!(f, "responses: {}", summary.format_responses(*respond))?;
         }
         if *quarantine_left_ms > Millis::ZERO {
+            // Round the remaining time up to whole minutes.
             let minute = Millis::from_secs(60);
             let minutes_left = quarantine_left_ms.as_millis().div_ceil(minute.as_millis());
             let left = Millis::from_secs(minutes_left * 60);
@@ -233,6 +234,7 @@ impl fmt::Display for CaseReport<'_> {
     }
 }
 
+/// Writes the commands to run if a quarantine or the removal of this replica has been proposed.
 fn write_next_steps(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Result {
     let replica = summary.replica;
     if summary.responses.contains(&ConductResponse::QuarantineProposed) {

@@ -250,6 +250,7 @@ impl ActuatorArguments {
 }
 
 impl AirflowArguments {
+    /// Builds the Airflow actuator's settings from the flags. Fails if they name no target or no login.
     fn settings(self) -> Result<AirflowSettings, Failure> {
         let usage = |text: &'static str| Failure::usage_error(anyhow::anyhow!(text));
         let pool = self.airflow_pool.map(AirflowTarget::Pool);
@@ -288,6 +289,7 @@ impl AirflowArguments {
 }
 
 impl PoolArguments {
+    /// Starts the built-in worker pool. With `otlp`, it also starts sending the pool's metrics there.
     fn start(self, target: &TargetId, state_dir: &Path) -> Result<WorkerPool, Failure> {
         let Self { slots, job_every, job_takes, otlp, metrics_every } = self;
         WorkerPool::start(WorkerPoolSettings {

@@ -120,6 +120,7 @@ fn untried_requests() -> CheckResult {
 
 /// Converts the login's permission into a check result.
 fn permission_result(subject: &str, permission: &Permission) -> CheckResult {
+    // The other outcomes take their subject and detail from this result.
     let failed = CheckResult::failed(CheckKind::Engine, subject, permission, Permission::ADVICE);
     match permission {
         Permission::Granted => CheckResult { outcome: CheckOutcome::Ok, next: None, ..failed },
@@ -141,6 +142,7 @@ fn summarize(results: &[CheckResult]) -> Vec<String> {
     }
     let indent = " ".repeat(18); // The width of the verdict and kind columns.
     let mut lines = Vec::new();
+    // `text` is the group's next step if it is a problem, and otherwise its detail.
     for ((check, outcome, text), group) in groups {
         let kind = format!("{check:?}").to_lowercase();
         let verdict = format!("{outcome:?}").to_lowercase();

@@ -133,9 +133,11 @@ async fn fetch_bound_keys(
     Ok((bound, in_force.rules))
 }
 
-/// Returns a warning if two agents for these targets would repeat or undo each other's work: both would send
-/// a notice, or one that is cut off would roll back the other's plan.
+/// Returns a warning if two agents for these targets would repeat or undo each other's work. Both would send
+/// each notice. With `on_stale = "rollback"`, an agent that cannot reach the replicas would roll back the
+/// plan that the other applied.
 fn second_agent_warning(genesis: &Genesis, targets: &[TargetPattern]) -> Option<String> {
+    // Each action is paired with the target that it changes.
     let mut actions = Vec::new();
     for action in genesis.policies.iter().filter_map(|policy| policy.action.as_ref()) {
         actions.push((action.target.clone(), action));
@@ -190,6 +192,7 @@ impl AgentKeyChange {
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
         self.check_keys(&bound)?;
 
+        // Only the targets that still need the change get a request.
         let mut per_target = BTreeMap::new();
         for (target, keys) in bound {
             if let Some(request) = self.remaining_for(&target, &keys)?.into_request(target.clone()) {
@@ -200,6 +203,7 @@ impl AgentKeyChange {
         if !rules.changes_agents_in_bulk() {
             return Ok(per_target.into_values().collect());
         }
+        // Newer rules take one request for many targets, which replaces the separate ones.
         let targets: Vec<TargetId> = per_target.into_keys().collect();
         let request = |chunk: &[TargetId]| OperatorAction::ChangeAgents {
             targets: chunk.iter().cloned().collect(),

@@ -230,10 +230,13 @@ impl AgentRunArgs {
     ) -> Result<Option<StatusServer>, Failure> {
         let uses_keda = file.uses_keda() || self.actuator.uses_keda();
         let Some(address) = self.http.or(file.http) else {
+            if !uses_keda {
+                return Ok(None);
+            }
             let error = anyhow::anyhow!(
                 "KEDA reads the size over HTTP, so the agent needs --http, or `http` in its config file"
             );
-            return if uses_keda { Err(Failure::config_error(error)) } else { Ok(None) };
+            return Err(Failure::config_error(error));
         };
         let listener = ApiListener::open(&self.listener.config(), address).map_err(Failure::config_error)?;
         let routes = if uses_keda { KedaActuator::routes(&settings.state_folder) } else { Router::new() };
@@ -279,6 +282,7 @@ impl AgentRunArgs {
     }
 }
 
+/// Converts the settings that both kinds of agent share into those of an agent for one `target`.
 fn single_target_settings(settings: FleetSettings, target: TargetId, shard: Shard) -> AgentSettings {
     let FleetSettings {
         root,
@@ -324,6 +328,7 @@ async fn run_with_status_server(
     agent_result.map(|()| ExitCode::Done).map_err(agent_failure)
 }
 
+/// Converts the error that stopped an agent into a failure with the matching exit code.
 fn agent_failure(error: AgentError) -> Failure {
     match error {
         AgentError::Equivocation { .. } => Failure::refusal_error(error).with_hint(

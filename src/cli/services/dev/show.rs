@@ -48,6 +48,8 @@ impl DevEventPrinter {
         Self { output, events, printed: BTreeSet::new(), last_idle_reason: None }
     }
 
+    /// Prints an update in the selected format. Events of the cluster's processes are also appended to the
+    /// event file.
     pub(super) fn print_update(&mut self, shown: &DevClusterUpdate) -> Result<(), OutputError> {
         if let DevClusterUpdate::Event { name, json } = shown {
             self.append_to_file(name, json);
@@ -89,8 +91,8 @@ impl DevEventPrinter {
                 Some(line) => self.print_wrapped(&format!("{} {line}", time_of_day())),
                 None => Ok(()),
             },
-            // Output that is not an event is printed as text, with the process's name unless it starts with
-            // it.
+            // Output that is not an event is printed as text. The process's name is added, unless the text
+            // already starts with that name.
             Err(_) if json.starts_with(name) => self.print_wrapped(json),
             Err(_) => self.print_wrapped(&format!("{name}: {json}")),
         }

@@ -10,6 +10,7 @@ pub(super) fn wrap_text(text: &str, width: usize) -> String {
     text.lines().map(|line| wrap_line(line, width)).collect::<Vec<_>>().join("\n")
 }
 
+/// Wraps one line at spaces to at most `width` characters, and indents the continuation lines.
 fn wrap_line(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();

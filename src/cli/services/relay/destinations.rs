@@ -23,6 +23,7 @@ pub(super) struct Destinations {
 }
 
 impl Destinations {
+    /// Uses the replicas of the `--to` flags, which never change. Fails if two have the same name.
     pub(super) fn fixed(replicas: Vec<RelayDestination>, reach: &ClientFlags) -> Result<Self, Failure> {
         let mut names = BTreeSet::new();
         if let Some(twice) = replicas.iter().find(|replica| !names.insert(&replica.name)) {
@@ -86,6 +87,7 @@ impl Destinations {
 /// both shortened. The queue stores each replica's progress under that name, so it must follow the key and
 /// not the replica's number, which a new root can change.
 fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
+    // The roots are ordered newest first.
     let Some(root) = follower.roots().iter().find(|root| has_api_addresses(root)) else { return Vec::new() };
     let mut destinations = Vec::new();
     for (replica, url) in root.root().replicas.iter().zip(follower.urls()) {

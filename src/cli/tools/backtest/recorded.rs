@@ -276,6 +276,8 @@ fn open_prometheus(
     Ok(PrometheusReader::new(client, watcher))
 }
 
+/// Converts an error in reading from Prometheus into a failure, with a hint at the flag that is probably
+/// wrong.
 fn prometheus_failure(error: PrometheusError) -> Failure {
     let hint = match &error {
         PrometheusError::Mapping { .. } => return Failure::usage_error(error),
@@ -307,6 +309,7 @@ async fn replay_history(
     history::replay(replicas, in_force, is_open_ended, replays).await.map_err(history_failure)
 }
 
+/// Converts an error in replaying the cluster's recorded windows (`--history`) into a failure with a hint.
 fn history_failure(error: HistoryError) -> Failure {
     const OTHER_INPUT: &str = "use --prometheus, which reads raw samples";
     match error {
@@ -343,7 +346,8 @@ fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Ran
     Ok(since..until)
 }
 
-/// Builds a genesis with the backtest's keys. `rules` applies unless the file sets a version.
+/// Builds a genesis from a policy file, with the backtest's own agent keys and owner for targets that name
+/// none. `rules` applies unless the file sets a version.
 pub(super) fn complete_genesis(file: &PolicyFile, rules: Rules) -> Result<Genesis, Failure> {
     let completion = GenesisDefaults {
         agents: file
@@ -361,11 +365,10 @@ fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesi
     let mut genesis = complete_genesis(file, in_force.map_or(Rules::NEWEST, |in_force| in_force.rules))?;
     if let Some(in_force) = in_force {
         let defaults = Genesis { parameters: in_force.parameters, ..genesis };
+        let with_cluster_timing =
+            file.genesis_with_defaults_from(&defaults).map_err(Failure::config_error)?;
         // A file does not list its patterns' members, so they come from the policies in force.
-        genesis = preview_members(
-            &file.genesis_with_defaults_from(&defaults).map_err(Failure::config_error)?,
-            in_force,
-        );
+        genesis = preview_members(&with_cluster_timing, in_force);
     }
     genesis.check().map_err(Failure::config_error)?;
     Ok(genesis)

@@ -105,11 +105,11 @@ fn print_timeline(
     output: CliOutput,
 ) -> Result<(), OutputError> {
     let limit = if output.format() == OutputFormat::Human { limit } else { usize::MAX };
-    // If lines must be left out, the differences matter most.
+    // If lines must be left out, the differences matter most, so the events that both sides share are hidden.
     let differs = |side: &Side| matches!(side, Side::File | Side::Baseline);
     let hides_shared = timeline.len() > limit && timeline.iter().any(|(side, _)| differs(side));
-    let shown: Vec<_> =
-        timeline.iter().filter(|(side, _)| !hides_shared || differs(side)).take(limit).collect();
+    let may_show = |side: &Side| differs(side) || !hides_shared;
+    let shown: Vec<_> = timeline.iter().filter(|(side, _)| may_show(side)).take(limit).collect();
     for (side, event) in &shown {
         output.event(&TimelineLine { side: is_compared.then_some(*side), event })?;
     }
