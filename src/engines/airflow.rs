@@ -104,6 +104,7 @@ impl AirflowApi {
         Self::over(Connection::new(transport, credentials(login, Some(LoginMethod::Token))))
     }
 
+    /// Creates a client for Airflow 3 on an existing connection.
     pub(crate) const fn over(connection: Connection) -> Self {
         Self { connection, generation: Generation::Three }
     }
@@ -280,6 +281,8 @@ impl AirflowVersion {
         (major, minor) < oldest
     }
 
+    /// Fails if this version is older than `oldest`, which is a major and a minor number. The error quotes
+    /// `requirement`.
     fn require(&self, oldest: (u32, u32), requirement: &'static str) -> Result<(), RequestError> {
         if self.is_before(oldest) {
             return Err(RequestError::OldAirflow { version: self.to_string(), requirement });

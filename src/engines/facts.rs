@@ -45,8 +45,12 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Returns the time after which a task must have ended, given since when the oldest one waits. An earlier end may
-    /// have been the last before hung tasks filled the pool.
+    /// Returns the time after which a task must have ended for a pool's backlog to count as moving.
+    /// `oldest_wait` is when the oldest waiting task began to wait.
+    ///
+    /// The end must be within [`MAX_STANDSTILL`], and also after that wait began. An earlier end may have
+    /// been the last one before hung tasks filled the pool. If a task ended at 10:00 and others have waited
+    /// since 10:01, nothing shows that the pool still frees slots.
     pub(crate) fn moving_since(oldest_wait: Option<UnixMillis>, now: UnixMillis) -> UnixMillis {
         now.minus(MAX_STANDSTILL).max(oldest_wait.unwrap_or_default())
     }

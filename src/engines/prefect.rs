@@ -101,6 +101,7 @@ impl Credentials for PrefectCredentials {
     }
 }
 
+/// Returns whether Prefect has refused the request because it lacks a valid CSRF token.
 fn asks_for_token(reply: &Reply) -> bool {
     reply.status() == StatusCode::FORBIDDEN && String::from_utf8_lossy(reply.body()).contains("CSRF")
 }

@@ -130,6 +130,7 @@ pub trait Reader: Debug + Send + Sync {
     }
 }
 
+/// The result of listing all of an engine's pipelines.
 #[derive(Debug)]
 pub struct Listing {
     pub pipelines: Vec<Definition>,
@@ -162,6 +163,7 @@ pub struct NewestRuns {
     pub is_complete: bool,
 }
 
+/// The runs that were read for one pipeline, and what the read had to leave out.
 #[derive(Debug, Default)]
 pub struct History {
     pub runs: Runs,
@@ -190,6 +192,7 @@ impl Changes {
     }
 }
 
+/// Wraps a value that needs no request as a read that has already succeeded.
 pub(crate) fn answer<'a, T: 'a>(value: T) -> Read<'a, T> {
     Box::pin(std::future::ready(Ok(value)))
 }

@@ -40,6 +40,7 @@ pub(super) struct PasswordCredentials {
 
 #[derive(Debug, Default)]
 struct LoginState {
+    /// The result of the last login, which all requests share until it is renewed.
     session: Option<Arc<Session>>,
     last_renewal_without_401: Option<Instant>,
 }
@@ -209,6 +210,7 @@ fn find_input<'a>(html: &'a str, name: &str) -> Option<&'a str> {
     inputs.find(|input| attribute(input, "name") == Some(name))
 }
 
+/// Returns the value of the attribute `name` in the text of an HTML element, such as `<input name="x">`.
 fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = element.split_once(&format!(" {name}=\""))?;
     rest.split('"').next()

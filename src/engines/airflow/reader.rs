@@ -151,6 +151,7 @@ impl AirflowReader {
         Ok(!page.entries.is_empty())
     }
 
+    /// Returns the path that lists the task instances of all DAGs and runs. Airflow's wildcard is `~`.
     fn all_tasks_path(&self) -> String {
         format!("{}/dags/~/dagRuns/~/taskInstances", self.base())
     }
@@ -168,6 +169,7 @@ impl AirflowReader {
         self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST)
     }
 
+    /// Lists the runs of all DAGs that match `filter`, which is a URL query.
     async fn list_runs_of_all(&self, filter: String) -> Result<RunsByPipeline, RequestError> {
         let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
         let api = self.api.with_timeout(SIDE_QUERY_TIMEOUT);
@@ -213,6 +215,7 @@ impl AirflowReader {
         format!("{}/dags/{}", self.base(), percent_encode_value(dag_id))
     }
 
+    /// Returns `two` if the server is Airflow 2, and `three` if it is Airflow 3.
     const fn by_generation(&self, two: &'static str, three: &'static str) -> &'static str {
         match self.api.generation {
             Generation::Two => two,

@@ -21,6 +21,7 @@ const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
 #[derive(Debug, Default)]
 pub struct LoginBackoff(Mutex<Option<Refusal>>);
 
+/// A login that the engine has refused. The same `secrets` are not tried again before `retry_at`.
 #[derive(Debug)]
 struct Refusal {
     secrets: Vec<Secret>,
@@ -59,6 +60,7 @@ impl LoginBackoff {
         });
     }
 
+    /// Forgets the last refusal, because a login has succeeded.
     pub fn accepted(&self) {
         *self.lock() = None;
     }

@@ -40,6 +40,7 @@ pub struct HeaderFile {
     last: LastRead<Vec<(HeaderName, Secret)>>,
 }
 
+/// The value from the last successful read of a secret or a header file. Clones share it.
 #[derive(Clone, Debug)]
 struct LastRead<T>(Arc<Mutex<Option<T>>>);
 

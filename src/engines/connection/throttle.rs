@@ -16,6 +16,7 @@ pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// A minute, and a margin for requests that reach the engine after different delays.
 const BUDGET_PERIOD: Duration = Duration::from_secs(61);
 
+/// Delays the requests to one engine, to keep within a budget and to obey its `Retry-After` headers.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     paused_until: Mutex<Option<Instant>>,
@@ -46,6 +47,8 @@ impl Throttle {
         budget.starts.push_back(Instant::now());
     }
 
+    /// Holds back all requests for `wait`, up to [`MAX_RETRY_AFTER`]. It never shortens a pause that is in
+    /// effect.
     pub(super) fn pause_for(&self, wait: Duration) {
         let mut until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         *until = (*until).max(Some(Instant::now() + wait.min(MAX_RETRY_AFTER)));

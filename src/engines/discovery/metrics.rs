@@ -144,10 +144,12 @@ impl MetricsPoller {
     }
 }
 
+/// Returns whether the request failed below the API, such as by a timeout, and was not refused by the engine.
 const fn is_unanswered(error: &ListError) -> bool {
     matches!(error, ListError::Request(RequestError::Http(_)))
 }
 
+/// Iterates over a JSON array. Any other value counts as empty.
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

@@ -29,6 +29,7 @@ const TRIGGER_RUN: &str = "trigger failure";
 pub(super) const DELETED_SUCCESS: &str = "last-success";
 pub(super) const DELETED_FAILURE: &str = "last-failure";
 
+/// What an engine's list of pipelines shows about one of them, in a form that is the same for all engines.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Definition {
     pub id: String,
@@ -40,15 +41,18 @@ pub struct Definition {
     pub source: Option<String>,
     pub load_error: Option<LoadError>,
     pub retention: Retention,
+    /// Set while the schedule or sensor itself fails, so that it cannot start runs.
     pub(crate) trigger_failure: Option<TriggerFailure>,
     /// The time of the newest attempt in `trigger_failure`, if the engine records each attempt as a tick.
     pub(crate) newest_failed_tick: Option<UnixMillis>,
+    /// When the pipeline was created in the engine, if the list shows that.
     pub(crate) created: Option<UnixMillis>,
     /// When it may have been resumed or given a new schedule. That excuses earlier gaps, but only at first sight, because a
     /// watcher sees later pauses and schedules itself.
     pub(crate) changed: Option<UnixMillis>,
     /// When a watcher last saw the schedule change. No missed run is inferred from before then.
     pub(crate) rescheduled_at: Option<UnixMillis>,
+    /// The number of open runs at which the engine creates no further scheduled run.
     pub(crate) max_active_runs: Option<usize>,
     /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
     /// Argo set it, to 1, only once the engine has done so.
@@ -90,6 +94,7 @@ pub(crate) struct TriggerFailure {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DueTimes {
+    /// No due time is known, as for a pipeline that a sensor starts. It cannot miss a run.
     #[default]
     Unknown,
     /// The engine names the next time. One that has passed without a run stays owed.
@@ -104,6 +109,7 @@ pub(crate) enum DueTimes {
     Unreadable,
 }
 
+/// The runs of one pipeline, from an engine that lists them together with the pipelines.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListedRuns {
     pub(crate) runs: Runs,
@@ -150,31 +156,42 @@ impl Definition {
         records.runs.retain(|run| Self::is_recorded(&run.id));
         records.next_due = self.account_for_due_times(records, planned, now);
         if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
-            let run = self.to_trigger_run(records, since, now);
+            let run = self.represent_trigger_failure(records, since, now);
             records.runs.insert(run);
         }
     }
 
-    /// Returns a placeholder failed run for a schedule or sensor that has been failing from `since` on. The
-    /// rule takes a later success or resume as a repair, so the run's times are chosen to come after those.
-    fn to_trigger_run(&self, records: &Pipeline, since: UnixMillis, now: UnixMillis) -> Run {
+    /// Builds a placeholder failed run for a schedule or sensor that has been failing from `since` on. The
+    /// rule in spec/pipelines.md judges only runs, and a failing trigger may create none.
+    ///
+    /// The run's times are chosen so that the rule holds it against the pipeline. Three parts of the rule
+    /// matter:
+    ///
+    /// - A run is owed only if it comes after the newest automatic success, by due time and then by ID.
+    /// - The clock that leads to a page starts when the oldest owed run was queued, which here is `due`.
+    /// - A repair (a resume or a manual success) settles only the failed runs that had ended by then.
+    fn represent_trigger_failure(&self, records: &Pipeline, since: UnixMillis, now: UnixMillis) -> Run {
         let mut due = since;
-        // A tick (evaluation) can start runs before it fails, and their success must not count as a repair.
-        // So take the due time of the newest success. That adds no gap from which the rule would learn a
-        // period, and on a tie this run's ID sorts after Dagster's hexadecimal ones.
+        // A Dagster tick (one evaluation of the trigger) can start runs and then fail. Their success must not
+        // hide the failure, so this run must come after the newest success. The same due time is enough,
+        // because this run's ID sorts after Dagster's hexadecimal ones. A later time would add a gap between
+        // due times, from which the rule would learn a wrong period.
         if self.newest_failed_tick.is_some()
             && let Some(success) = records.runs.automatic_successes().next_back()
         {
             due = due.max(success.due);
         }
         let first_repair = list_repairs(records).filter(|time| *time >= due).min();
-        let is_schedule = matches!(self.due_times, DueTimes::SinceLastRun { .. });
+        // Only Dagster has ticks. Its schedules have due times, and try again only at the next one. Its
+        // sensors have none, and try again all the time.
+        let waits_for_next_due_time = matches!(self.due_times, DueTimes::SinceLastRun { .. });
         let ended = match (first_repair, self.newest_failed_tick) {
+            // There is no repair to keep clear of, so the failure dates from its start.
             (None, _) => due,
-            // A schedule makes no attempt until its next tick, so the first repair holds until that fails too.
-            (Some(repair), Some(tick)) if is_schedule && tick <= repair => tick.max(due),
-            // The trigger is failing now, so date the failure after any resume or manual success, which would
-            // otherwise count as its repair.
+            // The schedule has not been tried since the repair. If an hourly one failed at 10:00 and was
+            // resumed at 10:20, it counts as repaired until the tick at 11:00 fails too.
+            (Some(repair), Some(tick)) if waits_for_next_due_time && tick <= repair => tick.max(due),
+            // The failure counts as current. An end in the future keeps every repair so far from settling it.
             (Some(_), _) => now.plus(Millis::new(1)),
         };
         let state = RunState::Failed { ended };
@@ -192,6 +209,9 @@ impl Definition {
     ///
     /// Call it after [`Self::describe`], which cannot infer these runs once the schedule has changed, or manual
     /// successes have displaced the automatic ones.
+    ///
+    /// For example, a CronJob failed at 02:00, and Kubernetes has deleted the Job. Its schedule then moves to
+    /// 03:00, so nothing in the cluster shows that 02:00 was due. The watcher's memory keeps that run owed.
     pub fn restore_lost_runs(&self, runs: &mut Runs, lost: &BTreeSet<UnixMillis>) {
         let DueTimes::SinceLastSuccess { after, .. } = self.due_times else { return };
         // Runs that were due before the last automatic success no longer matter. Use its end, because the due
@@ -347,6 +367,7 @@ impl Definition {
     }
 }
 
+/// Returns whether `time` is exactly one of the due times of `timetables`.
 pub(super) fn is_due_at(timetables: &[Timetable], time: UnixMillis) -> bool {
     first_due_after(timetables, time.minus(Millis::new(1))) == Some(time)
 }

@@ -214,7 +214,8 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
     if runs.automatic().any(|run| run.due == latest_due && run.ended_at().is_none_or(|end| end > ended)) {
         latest_due = last_due(latest_due.minus(Millis::new(1)));
     }
-    // Order it after every failure that ended before it, because it may be their manual repair.
+    // The success may have been a manual run that repaired the failures before it. The rule orders runs by
+    // due time, and owes only those after the newest success. So move its due time past those failures.
     let earlier_failures = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
     let mut due = latest_due;
     for failure in earlier_failures {

@@ -16,6 +16,7 @@ const MAX_STEPS: usize = 2_000;
 /// The lowest and highest value of each field of a cron expression.
 const FIELD_BOUNDS: [(u8, u8); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
+/// A schedule from which quorate can compute the due times itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Timetable {

@@ -110,6 +110,7 @@ fn is_in_file(path: &str, file: &str) -> bool {
     path.strip_prefix(file).is_some_and(|member| member.is_empty() || member.starts_with('/'))
 }
 
+/// Reduces an import error to its file and one line: the last exception, or else the last line of the trace.
 fn to_load_error(error: &ImportError) -> LoadError {
     let trace = error.stack_trace.as_deref().unwrap_or_default();
     let last_line =
@@ -168,13 +169,20 @@ pub(crate) fn find_next_due(
         next_due = next_due.min(reported_earlier);
     }
     // The schedule also reveals a skipped time that no poll has seen. The earliest one counts.
-    first_due_after_last_run(dag, records, last_due, next_run)
-        .map_or(next_due, |skipped| next_due.min(skipped))
+    first_due_without_run(dag, records, last_due, next_run).map_or(next_due, |skipped| next_due.min(skipped))
 }
 
-/// Computes from the schedule the first due time after the last run. If `max_active_runs` blocks new runs, and has
-/// done so only since a later time, the search starts from then.
-fn first_due_after_last_run(
+/// Computes from the schedule the first due time that has no run and counts against the DAG. This is normally
+/// the first one after `last_due`, the due time of the newest scheduled run.
+///
+/// If open runs have reached `max_active_runs` only since a later time, the search starts there instead.
+/// Airflow creates no run while the limit is reached, so the due times from then on are certainly missed. The
+/// limit cannot explain the earlier ones. The DAG may have been paused then, and Airflow keeps no record of
+/// that.
+///
+/// For example, an hourly DAG last ran at 09:00, and a manual run has held its only slot since 14:30. The
+/// result is 15:00. If an earlier poll saw the DAG wait for 10:00, [`find_next_due`] still uses that time.
+fn first_due_without_run(
     dag: &Definition,
     records: &Pipeline,
     last_due: Option<UnixMillis>,

@@ -93,6 +93,8 @@ impl Reading<'_> {
             || self.automatic().filter(|run| run.sort_time() < start).count() >= SUCCESSES_NEEDED
     }
 
+    /// Returns whether enough automatic successes from before `start` have been read. The rule learns from
+    /// them how long a run normally takes, so a verdict at `start` needs them.
     fn has_successes(&self, start: UnixMillis) -> bool {
         self.automatic().filter(|run| run.has_succeeded() && run.sort_time() < start).count()
             >= SUCCESSES_NEEDED
@@ -101,6 +103,9 @@ impl Reading<'_> {
     /// Reads the older runs that a verdict needs: enough successes from before `start`, and the first runs of
     /// the current series of failures. `oldest` is the time of the oldest run read so far. Returns `true` if
     /// some runs of that series remain unread.
+    ///
+    /// For example, an hourly DAG has failed for a month, and only its newest runs have been read. Its debt
+    /// starts at the first of those failures, so this finds the last success and reads forward from there.
     async fn read_older_runs(&mut self, oldest: UnixMillis, start: UnixMillis) -> Result<bool, RequestError> {
         let field = self.reader.sort_field();
         // Add a millisecond, because Airflow's times have microseconds, which ours lack.

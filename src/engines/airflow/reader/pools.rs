@@ -46,6 +46,7 @@ impl ListedPool {
         format!("pool={}", percent_encode_value(&self.name))
     }
 
+    /// Returns the number of free slots. Airflow gives a pool without a limit the size -1.
     fn open_slots(&self) -> u64 {
         u64::try_from(self.slots).map_or(u64::MAX, |slots| slots.saturating_sub(self.occupied_slots))
     }

@@ -204,6 +204,7 @@ pub(super) fn seconds(time: UnixMillis) -> f64 {
     Duration::from_millis(time.as_millis()).as_secs_f64()
 }
 
+/// Returns the whole seconds from `time`, in Dagster's seconds since 1970, to `now`. A future time gives 0.
 pub(super) fn seconds_since(time: f64, now: UnixMillis) -> u64 {
     Duration::try_from_secs_f64(seconds(now) - time).unwrap_or_default().as_secs()
 }

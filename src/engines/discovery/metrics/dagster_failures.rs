@@ -288,6 +288,9 @@ impl History<'_> {
 
     /// Checks whether later successful runs that `keep` accepts have written every asset that `failed` left
     /// out. If so, returns the creation time of the oldest of those runs.
+    ///
+    /// For example, a run failed before it wrote the assets A and B. A run from 10:00 then wrote A, and one
+    /// from 11:00 wrote B. The result is 10:00. If B had not been written, it would be `None`.
     async fn repair_time(
         &mut self,
         job: &DagsterJob,

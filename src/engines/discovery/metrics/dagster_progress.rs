@@ -20,6 +20,7 @@ const EVENTS_QUERY: &str = "query ($id: ID!, $after: String) {
   } }
 }";
 
+/// What is remembered between polls to measure how long Dagster's runs have made no progress.
 #[derive(Debug)]
 pub(super) struct RunProgress {
     logs: BTreeMap<String, LogPosition>,
@@ -31,6 +32,7 @@ pub(super) struct RunProgress {
     polled_at: UnixMillis,
 }
 
+/// A concurrency limit for which runs or steps can wait.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LimitName {
     Pool(String),
@@ -39,10 +41,12 @@ enum LimitName {
     RunQueue,
 }
 
+/// The work that occupies one concurrency limit, and the work that waits for it.
 #[derive(Default)]
 struct Limit<'a> {
     /// The IDs of the runs that occupy it.
     holders: Vec<&'a str>,
+    /// When the newest holder started, in seconds since 1970. It is 0 without a holder.
     last_start: f64,
     /// When each waiting run or step was created.
     waits: Vec<f64>,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::items;
 
+/// Dagster's `tag_concurrency_limits`: rules that limit how many runs with a certain tag are in progress.
 pub(crate) struct TagLimits {
     rules: Vec<Value>,
 }

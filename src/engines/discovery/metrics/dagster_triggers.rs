@@ -122,6 +122,8 @@ async fn read_triggers(api: EngineClient) -> Result<Vec<Value>, ListError> {
     Ok(triggers.cloned().collect())
 }
 
+/// Returns whether a schedule or sensor is switched on, and its newest [`FAILED_TICKS`] finished ticks
+/// (evaluations) have all failed.
 fn is_failing(state: &Value) -> bool {
     let ended = items(&state["ticks"]).filter(|tick| tick["status"] != "STARTED");
     state["status"] == "RUNNING"

@@ -18,16 +18,23 @@ pub(super) struct FailingJobs<Job, Run> {
     is_truncated: bool,
 }
 
+/// What is known about a job that has failed recently. A poll first notices a failed run in the list for all
+/// jobs. Counting the job's failures in a row needs further requests, which may wait for a later poll.
 #[derive(Clone, Debug)]
 pub(super) struct JobState<Run> {
     pub(super) newest_failed_run: Run,
+    /// Whether a failure has been noticed since `failures` was counted.
     pub(super) has_unread_failure: bool,
+    /// The number of failures in a row at the last count, up to [`MAX_IN_A_ROW`].
     pub(super) failures: usize,
     /// Whether a pause hides failures, which count again after a resume.
     has_ignored_failure: bool,
-    /// Runs overlap, so a new failure need not be that of the newest run.
+    /// How many of its runs are in the list of recent failures. Runs overlap, so an older run can fail after
+    /// a newer one. Only this number then reveals the new failure.
     failed_runs: usize,
+    /// When a new failure was last noticed.
     noticed_at: UnixMillis,
+    /// When `failures` was last counted.
     read_at: UnixMillis,
 }
 

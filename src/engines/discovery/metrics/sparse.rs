@@ -26,6 +26,7 @@ pub(super) fn selected_labels(selectors: &[Selector], metric: &str, keys: &[&str
     matching.map(labels).collect()
 }
 
+/// Returns whether the JSON object `labels` has every key of `wanted`, with the same value.
 pub(super) fn has_labels(labels: &Value, wanted: &Value) -> bool {
     wanted.as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
 }

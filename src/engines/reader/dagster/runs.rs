@@ -387,6 +387,7 @@ impl RunPages for TriggeredRuns<'_> {
 }
 
 impl Attempt {
+    /// Returns the ID of the first attempt, which a run shares with all its retries.
     fn root(&self) -> &str {
         self.root_run_id.as_ref().unwrap_or(&self.run_id)
     }
@@ -395,6 +396,7 @@ impl Attempt {
         self.tags.iter().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
     }
 
+    /// Returns the name of the schedule or sensor that started the run.
     fn trigger_name(&self) -> Option<&str> {
         self.tag(SCHEDULE_TAG).or(self.tag(SENSOR_TAG))
     }

@@ -40,7 +40,8 @@ struct Search<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailureStart {
     at: UnixMillis,
-    /// Otherwise it is only the earliest failing tick that was seen.
+    /// Whether `at` comes from a search of the ticks. If not, it is only the earliest failed tick that a poll
+    /// happened to see, and the failure may be older.
     is_searched: bool,
 }
 
@@ -70,9 +71,12 @@ fn last_good_tick_search(pipeline: &Definition, now: UnixMillis) -> Option<Searc
 }
 
 impl DagsterReader {
-    /// Moves `trigger_failure.since` of each failing schedule or sensor back from its newest failed tick
-    /// (evaluation) to the first in a row, and caches those times. If the search for the ticks fails, it uses
-    /// the earliest time seen so far, and returns the error.
+    /// Moves `trigger_failure.since` of each failing schedule or sensor back to the start of its failure.
+    ///
+    /// The list of pipelines gives only a recent failed tick (evaluation). A sensor that has failed every 30
+    /// seconds for a day would therefore always seem to have just failed. So this searches for the first
+    /// failed tick in a row, and caches its time for the next poll. If the search fails, it uses the earliest
+    /// time seen so far, and returns the error.
     pub(super) async fn date_failures(
         &self,
         pipelines: &mut [Definition],
@@ -115,7 +119,8 @@ impl DagsterReader {
         for (search, good) in searches.into_iter().zip(last_good) {
             let id = search.names.id();
             let failing_after = good.unwrap_or(search.after);
-            // An earlier start may be older than the ticks that are searched, and then only a good tick ends it.
+            // The search covers only the last `TICK_DAYS` days, and a cached start may be older than that. It
+            // stays valid as long as the search finds no good tick.
             let fails_in_whole_lookback = good.is_none() && search.after == oldest_tick_time(now);
             if let Some(start) = earlier.get(&id)
                 && start.is_searched

@@ -52,6 +52,7 @@ impl PoolRun {
 }
 
 impl Queue {
+    /// Returns whether this pool or queue can start runs: a worker polls it, and it is not paused.
     fn is_served(&self) -> bool {
         let has_worker = self.status.as_deref() != Some("NOT_READY");
         has_worker && !self.is_paused
@@ -184,6 +185,8 @@ impl PrefectReader {
     }
 }
 
+/// Returns whether a pool still frees slots for its `late` runs. `last_end` is when one of its runs last
+/// ended.
 fn is_moving(late: &[&PoolRun], last_end: Option<UnixMillis>, now: UnixMillis) -> bool {
     let oldest_wait = late.iter().filter_map(|run| Some(run.expected_start_time?.0)).min();
     last_end > Some(Backlog::moving_since(oldest_wait, now))

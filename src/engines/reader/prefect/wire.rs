@@ -179,8 +179,11 @@ impl FlowRun {
         Run { id: self.id.clone(), trigger: self.trigger(), due: self.due(), queued, state }
     }
 
-    /// Returns whether the run's queue time restarts, because it was rescheduled or repeated beyond its
-    /// flow's own retries. After [`MAX_NEW_QUEUEINGS`] repeats it no longer does.
+    /// Returns whether the run counts as newly queued, which restarts the time that it is allowed to take.
+    ///
+    /// That is so if it was rescheduled, or repeated more often than its flow's own retries allow. For
+    /// example, a flow has 2 retries, so a fourth attempt means that someone has started the run again. Only
+    /// [`MAX_NEW_QUEUEINGS`] such repeats count, so that a run that is repeated forever still becomes late.
     fn was_queued_again(&self) -> bool {
         let policy = self.empirical_policy.as_ref();
         let is_waiting =
@@ -191,7 +194,8 @@ impl FlowRun {
         // A forced retry, such as that of `prefect flow-run retry`, does not set this.
         let is_rescheduled = policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"));
         let is_repeated = repeats > 0 || is_rescheduled;
-        // Prefect counts only attempts that start, so nothing would limit those of a run that never does.
+        // Prefect counts only attempts that start. For a run that never starts, `repeats` would stay 0, and
+        // each rescheduling would restart its time without limit.
         let has_ever_started = self.run_count > 0;
         has_ever_started && is_repeated && repeats <= MAX_NEW_QUEUEINGS
     }

@@ -236,6 +236,7 @@ pub(in crate::reader) fn to_runs<'a>(
     runs.into_values().collect()
 }
 
+/// Returns whether an attempt started less than a second after the previous one ended, as a retry does.
 fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
     started.since(ended).as_millis() < 1_000
 }

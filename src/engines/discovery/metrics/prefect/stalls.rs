@@ -275,6 +275,7 @@ async fn last_queue_progress(
     Ok(last_worker_poll.zip(last_run_activity).map(|(poll, activity)| poll.min(activity)))
 }
 
+/// Returns whether a work pool or queue is set to start no runs, by a pause or by a limit of 0.
 fn is_switched_off(pool_or_queue: &Value) -> bool {
     pool_or_queue["is_paused"] == true || pool_or_queue["concurrency_limit"] == 0
 }

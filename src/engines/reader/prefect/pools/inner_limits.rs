@@ -79,7 +79,12 @@ impl Queue {
         self.work_pool_id.as_ref() == Some(&pool.id)
     }
 
-    /// Returns whether the limits of the `late` deployments and of their queues allow more runs at once than this pool.
+    /// Returns whether this pool's limit is what holds back the `late` deployments, so that a larger pool
+    /// would help. That is so if their own limits and those of their queues together allow more runs than the
+    /// pool does.
+    ///
+    /// For example, a pool of 5 has two late deployments. With a limit of 2 each, they can use only 4 slots,
+    /// and the result is `false`. With a limit of 3 each, it is `true`.
     fn is_tightest(&self, queues: &[Self], late: &[Deployment]) -> bool {
         let allowed_in = |queue: &Self| {
             let its_deployments = late.iter().filter(|deployment| deployment.is_in(self, queue));
