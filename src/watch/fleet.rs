@@ -44,6 +44,7 @@ const FIRST_READ_STAGE_TIME: Duration = Duration::from_secs(3 * 60);
 /// fleet, from 0.07 s at 1,000 DAGs to 0.26 s at 10,000.
 const MAX_UNSCREENED_PIPELINES: usize = 1_000;
 
+/// All pipelines of one engine with their verdicts, and the state of the engine itself.
 #[derive(Clone, Debug)]
 pub struct Fleet {
     pub(crate) reader: Arc<dyn Reader>,

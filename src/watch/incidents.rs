@@ -39,6 +39,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) message: Message,
 }
 
+/// What the latest poll has found out about one subject of incidents, such as a pipeline or a file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Finding<'a> {
     Judged(&'a Verdict),

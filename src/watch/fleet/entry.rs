@@ -20,6 +20,8 @@ const MAX_KEPT_RUNS: usize = 120;
 /// The longest wait after a history could not be read. A read that fails can cost 20 requests.
 const MAX_RETRY_WAIT: Millis = Millis::from_secs(5 * 60);
 
+/// Everything that is known about one pipeline: its listing, its runs, its verdict, and what earlier polls
+/// saw.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub definition: Definition,
@@ -46,6 +48,8 @@ pub struct Entry {
     pub(super) planned: Option<UnixMillis>,
     /// Whether the pipeline has changed, and its history must be read to confirm how.
     pub(crate) is_stale: bool,
+    /// Whether the last read left out some runs since the newest automatic success, because there were too
+    /// many.
     pub(crate) omits_owed_runs: bool,
     /// The runs that were due until then are covered by plans, or are too old for one.
     pub(crate) reruns_after: UnixMillis,
@@ -58,16 +62,16 @@ pub struct Entry {
     pub(crate) past_cut_at: Option<UnixMillis>,
 }
 
+/// How much of a pipeline's history has been read, and the verdict that follows from it.
 #[derive(Clone, Debug)]
 pub(crate) enum Knowledge {
+    /// The pipeline has been listed, but its runs have not been read yet.
     Unread,
     /// `since` is the time of the first failed read in a row.
-    Unreadable {
-        error: ReadError,
-        since: UnixMillis,
-    },
+    Unreadable { error: ReadError, since: UnixMillis },
     /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
     Screened(Verdict),
+    /// The history has been read far enough back to learn the norms.
     Read(Verdict),
 }
 
@@ -182,6 +186,8 @@ impl Entry {
         self.verdict().is_none()
     }
 
+    /// Returns whether the creation time is unknown although a verdict may need it. If a pipeline with a
+    /// schedule or an `every` setting has never run, its silence is measured from its creation.
     pub(super) const fn needs_creation_time(&self) -> bool {
         self.records.created.is_none()
             && !self.definition.has_creation_time()
@@ -318,7 +324,11 @@ impl Entry {
         }
     }
 
-    /// Returns a key by which the pipelines that may page come first, and then those that have waited longest.
+    /// Returns a sort key for reading histories, in which the lowest comes first.
+    ///
+    /// Pipelines that page or may page come first, because a read must confirm a page. A pipeline also moves
+    /// up if its newest listing suggests a worse status than its verdict has. `Status` sorts the worst first,
+    /// so `<` means "worse than". Within one status, the pipeline that was read longest ago comes first.
     pub(super) fn rank_for_reading(&self, outages: &[Interval], now: UnixMillis) -> (Status, UnixMillis) {
         let unconfirmed_status = judge(&self.records_with_listing(now), &self.settings, outages, now).status;
         let urgency = if unconfirmed_status < self.status() {
@@ -385,6 +395,7 @@ impl Entry {
         records
     }
 
+    /// Drops the runs that no verdict needs, once there are more than [`MAX_KEPT_RUNS`].
     fn limit_runs(&mut self, now: UnixMillis) {
         if self.records.runs.iter().len() > MAX_KEPT_RUNS {
             self.records.forget_old_runs(now);
@@ -395,6 +406,10 @@ impl Entry {
 /// Moves the end of a pause back from the poll that noticed the resume to the first run that the engine
 /// started after it. Otherwise the resume would come after that run, and excuse its failure. `seen_paused` is
 /// the last poll at which the pipeline was still paused.
+///
+/// For example, a poll at 10:00 sees a pause. A person resumes at 10:00:10, and a run starts at 10:00:15 and
+/// fails at once. The poll at 10:01 notices the resume. The rule treats a resume as a repair of earlier
+/// failures, so the pause must end at 10:00:15 and not at 10:01.
 fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
     let started_by_engine = records.runs.iter().filter(|run| {
         matches!(run.trigger, Trigger::Schedule | Trigger::Event) && run.state != RunState::Missed

@@ -28,6 +28,7 @@ const MIN_MISSED_AGE: Millis = Millis::from_secs(60);
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
+/// What a watcher saves about one engine across restarts, because the engine's records do not show it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct FleetMemory {
@@ -196,9 +197,14 @@ fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
     entry.remembered_failure = oldest_failure.map(|run| (run.clone(), entry.definition.retention));
 }
 
-/// Returns the due times since the last automatic success whose runs have failed or been missed. To bound the
-/// memory, it keeps two groups: the oldest ones, which decide which resume or manual success counts as the
-/// repair, and the oldest ones that the verdict still holds against the pipeline (its debt).
+/// Returns the due times since the last automatic success whose runs have failed or been missed. The watcher
+/// remembers them for an engine that deletes failed runs, so that they stay owed.
+///
+/// To bound the memory, it keeps two groups of up to [`REMEMBERED_LOSSES`] times:
+///
+/// - The oldest ones. The repair is the first resume or manual success after the first loss, so without them
+///   a later one would count as a new repair.
+/// - The oldest ones that are still owed after that repair. The pipeline's debt starts with them.
 fn list_lost_due_times(entry: &Entry, verdict: &Verdict) -> BTreeSet<UnixMillis> {
     // Other engines keep their runs. The runs of an ignored pipeline are not read, so all of them seem missed.
     if !entry.definition.infers_missed_runs() || entry.settings.ignore {

@@ -107,6 +107,9 @@ impl Fleet {
 }
 
 /// Returns the pipelines that get a routine refresh in this poll. `candidates` has each one's last read and ID.
+///
+/// The reads are spread evenly, so that the engine sees no bursts. For example, with 900 pipelines, an
+/// interval of 1,000 seconds and a poll every 10 seconds, each poll refreshes 10.
 fn choose_refreshes(
     mut candidates: Vec<(UnixMillis, &str)>,
     refresh_interval: Millis,

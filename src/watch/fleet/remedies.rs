@@ -96,8 +96,9 @@ fn pause_origin(records: &Pipeline, remedies: &[&Remedy], is_answer_current: boo
     if pause.is_by_quorate {
         return Some(PauseOrigin::Quorate);
     }
-    // An agent can be down, or miss a resume. A time before the pipeline was last seen running is therefore
-    // about an earlier pause, or about a plan that was never applied.
+    // The replica's times may be outdated, because an agent can be down or miss a resume. For example,
+    // quorate paused the pipeline at 09:00, and a person resumed it at 10:00 and paused it again at 11:00.
+    // The replica may still report 09:00. So only times after the pipeline was last seen running count.
     let last_resume = records.pauses.iter().filter_map(|pause| pause.during.end).max().unwrap_or_default();
     let seen_running = last_resume.max(pause.during.start.minus(MAX_DATING_ERROR));
     let is_current = |time: Option<UnixMillis>| time.is_some_and(|time| time > seen_running);

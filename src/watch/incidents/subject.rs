@@ -16,6 +16,7 @@ const MIN_DORMANCY: Millis = Millis::from_secs(30 * 86_400);
 const DORMANT_PERIODS: u64 = 3;
 pub(crate) const DORMANT_SUFFIX: &str = ", and has been broken for too long to page";
 
+/// The alert state of one pipeline or other subject, which is kept from poll to poll.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Tracked {
@@ -29,6 +30,7 @@ pub(super) struct Tracked {
     open: Option<Open>,
 }
 
+/// A subject's open warning or page.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Open {
     urgency: Urgency,

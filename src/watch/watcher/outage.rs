@@ -77,6 +77,9 @@ pub(super) struct Failures {
 
 /// Returns the last time at which the results of `expression` may be wrong because of an outage. `failures` are the
 /// requests that failed just before the server reported its `status`.
+///
+/// For example, Prometheus stops at 10:00 and starts again at 10:02. A query with `[5m]` then covers the gap
+/// until 10:07, which is the result.
 pub(super) fn unreliable_until(
     expression: &str,
     status: ServerStatus,
