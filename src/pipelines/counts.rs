@@ -8,6 +8,9 @@ const GAP_WINDOW: usize = 20;
 
 /// Counts the failed attempts since the last automatic success or repair (a manual success or a resume). A
 /// run is a new attempt only if it was due after the previous attempt ended, so a fix could have helped it.
+///
+/// For example, five runs that were due together and all failed are one attempt. Three hourly runs that each
+/// failed within minutes are three.
 #[must_use]
 pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     let last_repair = last_repair(pipeline).unwrap_or_default();

@@ -12,6 +12,7 @@ pub struct Debt {
     pub oldest_due: UnixMillis,
     /// The ID of that run, or `None` if it was missed.
     pub oldest_run: Option<String>,
+    /// When the clock started whose reading is compared with the allowance and the page limit.
     pub clock_start: UnixMillis,
     /// The number of owed runs that have failed.
     pub failed: usize,
@@ -34,9 +35,12 @@ pub(crate) struct Ledger<'a> {
     pipeline: &'a Pipeline,
     period: Millis,
     now: UnixMillis,
+    /// The newest automatic success. Only later runs can be owed.
     pub(crate) success: Option<&'a Run>,
     /// The recorded runs that are owed, oldest first.
     owed: Vec<&'a Run>,
+    /// The time of the first resume or manual success after a run was lost. It settles the failures before
+    /// it.
     pub(crate) repair: Option<UnixMillis>,
 }
 

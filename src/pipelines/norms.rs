@@ -14,8 +14,10 @@ const MIN_SUCCESSES: usize = 3;
 /// The allowance as a multiple of the second longest success.
 const ALLOWANCE_FACTOR: u64 = 4;
 
+/// What is normal for one pipeline, as learned from its runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Norms {
+    /// The usual time between the due times of its automatic runs.
     #[serde(rename = "period_ms")]
     pub period: Millis,
     /// The clock's reading at which the pipeline is late.
@@ -27,6 +29,8 @@ pub struct Norms {
 }
 
 impl Norms {
+    /// Learns the norms from `runs`. With too few successes, the allowance is one period, but at least an
+    /// hour and at most a day.
     pub(crate) fn learn(runs: &Runs, settings: &Settings) -> Self {
         let period = learn_period(runs);
         let allowance = learn_allowance(runs).unwrap_or(period.clamp(HOUR, DAY));
@@ -38,6 +42,9 @@ impl Norms {
         Self::within_minimums(Millis::new(1), Millis::ZERO, settings)
     }
 
+    /// Applies the minimums in `settings`, and derives the page limit. That is the allowance plus one period,
+    /// so that the next run has a chance to succeed before anyone is paged. The period counts as at most a
+    /// day, so a weekly pipeline does not wait a week.
     fn within_minimums(period: Millis, allowance: Millis, settings: &Settings) -> Self {
         let allowance = allowance.max(settings.min_allowance);
         let next_chance = period.min(DAY).max(settings.min_period); // Term 9.
@@ -69,6 +76,9 @@ fn learn_period(runs: &Runs) -> Millis {
 /// Returns the allowance (term 8 in spec/pipelines.md), which is how long a run may take before it is late.
 /// It is a multiple of the recent successes' own times, which leave out any wait for the run before. Returns
 /// `None` if there are too few successes to learn it from.
+///
+/// For example, three runs are queued at 10:00 and run in turn for 10 minutes each. Each has an own time of
+/// 10 minutes, although the last one ends 30 minutes after it was queued.
 fn learn_allowance(runs: &Runs) -> Option<Millis> {
     // The extra success is only there to time the oldest recent one from.
     let newest_first: Vec<&Run> = runs.automatic_successes().rev().take(RECENT + 1).collect();

@@ -99,6 +99,8 @@ impl Pipeline {
         self.runs.iter().filter(|run| run.failed_at() >= Some(earliest)).max_by_key(|run| run.failed_at())
     }
 
+    /// Returns the earliest time at which the pipeline is known to have existed: its creation or its oldest
+    /// run.
     pub(crate) fn first_sign_of_life(&self) -> Option<UnixMillis> {
         let oldest_run = self.runs.iter().next().map(|run| run.due);
         oldest_run.into_iter().chain(self.created).min()

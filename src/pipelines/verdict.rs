@@ -19,6 +19,7 @@ const MIN_IDLE: Millis = DAY.times(4);
 /// A next run that is further ahead than this is taken for a mistyped date.
 const MAX_SCHEDULED_AHEAD: Millis = DAY.times(365);
 
+/// The result of judging one pipeline's records at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub status: Status,
@@ -65,6 +66,7 @@ pub enum Status {
     Ignored,
 }
 
+/// One reason why a pipeline is not well.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub reason: Reason,
@@ -209,6 +211,8 @@ impl Checks<'_> {
         }
     }
 
+    /// Reports the pipeline as flaky if at least [`FLAKY_FAILURES`] of its last [`FLAKY_WINDOW`] ended
+    /// automatic runs have failed.
     fn check_flakiness(&mut self) {
         let ended = self.pipeline.runs.automatic().rev().filter(|run| run.ended_at().is_some());
         let failures = Vec::from_iter(ended.take(FLAKY_WINDOW).filter(|run| run.failed_at().is_some()));
@@ -246,6 +250,7 @@ impl Checks<'_> {
         }
     }
 
+    /// Applies the setting `every`, which limits the time without a success. A manual success counts too.
     fn check_every(&mut self) {
         let Some(every) = self.settings.every else { return };
         let latest_success = self.pipeline.runs.iter().filter_map(Run::succeeded_at).max();
@@ -302,11 +307,13 @@ impl Checks<'_> {
         }
     }
 
+    /// Records that the verdict may change at `at`. The earliest time in the future becomes `changes_at`.
     fn expect_change(&mut self, at: Option<UnixMillis>) {
         let ahead = at.filter(|at| *at > self.now);
         self.verdict.changes_at = self.verdict.changes_at.into_iter().chain(ahead).min();
     }
 
+    /// Reports a problem that dates from the earliest of these failures, and points to the newest.
     fn report_failures(&mut self, reason: Reason, newest_first: &[&Run]) {
         let since = newest_first.iter().filter_map(|run| run.failed_at()).min();
         self.report(reason, since, newest_first.first().map(|run| run.id.as_str()));
