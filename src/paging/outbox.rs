@@ -48,6 +48,7 @@ pub struct Failure {
     pub is_lasting: bool,
 }
 
+/// What one destination has been sent, and what it must still be sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outbox {

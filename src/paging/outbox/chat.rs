@@ -20,15 +20,20 @@ const FORGET_AFTER: Millis = Millis::from_secs(3_600);
 /// The number of events that one message lists.
 const MAX_EVENTS: usize = 20;
 
+/// The warnings and events that wait to be posted to one chat. Warnings are posted in batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChatQueue {
+    /// The warnings that have been posted, by key, so that they are not posted at every poll.
     posted: BTreeMap<String, PostedWarning>,
+    /// The earliest time at which the next batch of warnings may be posted.
     next_batch: UnixMillis,
     #[serde(skip)]
     warnings: BTreeMap<String, Message>,
     #[serde(skip)]
     events: Vec<Event>,
+    /// The number of events that did not fit or could not be delivered. The next message gives only this
+    /// number.
     #[serde(skip)]
     unlisted_events: usize,
 }

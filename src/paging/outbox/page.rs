@@ -20,6 +20,7 @@ const REPEATS_AFTER_FAILURE: u8 = 2;
 /// How often Alertmanager is sent an end again, as its documentation asks of clients.
 const ALERTMANAGER_END_REPEATS: u8 = 5;
 
+/// One alert at one destination, with the state of its delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     pub key: String,
@@ -33,9 +34,11 @@ pub struct Page {
     pub ended: Option<UnixMillis>,
     /// Counts the changes that the destination must be sent.
     revision: u64,
+    /// What the destination has accepted so far, or `None` if nothing has arrived.
     delivery: Option<Delivery>,
     /// How many more times the current state is sent after it has arrived.
     repeats: u8,
+    /// When the last attempt to send it was made, whatever its outcome.
     #[serde(skip)]
     attempted: UnixMillis,
     /// Whether the last attempt was rejected. A restart, which may have corrected a key, tries again at once.
@@ -46,30 +49,44 @@ pub struct Page {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PageKind {
+    /// A page for one incident.
     Single,
+    /// One page for the incidents that exceed the limit on new pages.
     Summary,
+    /// One page for the problems that already existed when quorate first started.
     FirstStart,
     Test,
 }
 
+/// An incident as part of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub message: Message,
+    /// Why the incident has ended, or `None` while it is open.
     pub ending: Option<Ending>,
+    /// Whether the incident is known to be current. One that comes from a backup is not, until it is seen
+    /// again.
     is_confirmed: bool,
 }
 
+/// The successful deliveries of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Delivery {
+    /// When the page first arrived.
     first: UnixMillis,
+    /// When it last arrived. The wait before the next update counts from here.
     last: UnixMillis,
+    /// The revision that last arrived. If the page has another one, the destination needs an update.
     revision: u64,
 }
 
 impl Page {
-    /// Opens a page for one incident. `earlier` is an ended page with the same key. After a failed request, a
-    /// page is sent again a few times (`repeats`), because that request may still arrive late. The new page
-    /// inherits those repeats, because a late request could end it.
+    /// Opens a page for one incident. `earlier` is an ended page with the same key.
+    ///
+    /// A request that timed out may still arrive late, and overwrite a newer state at the destination. So
+    /// after a failure, a page's state is sent a few more times (`repeats`). The new page inherits the
+    /// repeats of `earlier`. Otherwise a late "resolved" for the earlier page could close the new one for
+    /// good.
     pub(super) fn for_incident(
         key: &str,
         incident: &Incident,
@@ -156,6 +173,7 @@ impl Page {
         self.delivery = None;
     }
 
+    /// Makes a pending update due at once, without the usual wait since the last delivery.
     pub(crate) fn skip_update_wait(&mut self) {
         if let Some(delivery) = &mut self.delivery
             && delivery.revision != self.revision

@@ -160,6 +160,8 @@ impl DeliveryTask {
             self.file.error.clone().map(|error| own_incidents::unsaved_state(&self.sender, error, since));
     }
 
+    /// Returns an incident for each destination whose deliveries keep failing, so that the others can report
+    /// it.
     fn lasting_failures(&self, shared: &Shared) -> Vec<Incident> {
         let names = self.settings.receivers.iter().map(|receiver| &receiver.destination.name);
         let failures = names.filter_map(|name| Some((name, shared.dispatcher.failure(name)?)));
