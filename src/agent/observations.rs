@@ -21,6 +21,7 @@ pub(crate) struct Observations {
     pub(crate) changed: Notify,
 }
 
+/// The newest observation of each target, and which of them the replicas have yet to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct LatestObservations {
     pub(crate) all: BTreeMap<TargetId, TargetObservation>,

@@ -32,6 +32,7 @@ pub(crate) struct AgentView {
     pub(crate) stale_after: Option<Millis>,
 }
 
+/// What the agent knows about one shard of the targets.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardView {
     /// The latest head accepted since this process started.

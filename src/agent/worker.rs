@@ -85,7 +85,8 @@ pub(crate) struct TargetWorker<A> {
     retry_at: Option<Instant>,
     /// The time before which the engine is not asked about a premise again.
     premise_retry_at: Option<Instant>,
-    /// The number of consecutive failures to ask the engine who paused the target.
+    /// The number of consecutive failures to check a plan's premise, such as reading a gauge or asking the
+    /// engine who paused the target.
     premise_retries: u8,
     fetch_backoff: Backoff,
     receipt_backoff: Backoff,

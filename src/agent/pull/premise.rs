@@ -43,10 +43,14 @@ impl AgentReplicaClient {
     }
 }
 
+/// The replicas' responses so far to a request for a plan's premise.
 struct Tally {
+    /// The number of replicas that must agree, so that at least one of them is correct.
     needed: usize,
+    /// The number of replicas whose request has neither been answered nor failed.
     outstanding: usize,
     premises: Vec<Premise>,
+    /// The number of replicas that report that the premise no longer holds.
     gone: usize,
 }
 

@@ -21,6 +21,7 @@ pub(super) enum WorkerPermission {
 }
 
 impl WorkerPermission {
+    /// Returns whether the worker may go on to act on its target.
     pub(super) const fn allows_a_step(self, are_heads_stale: bool) -> bool {
         match self {
             Self::Act => true,

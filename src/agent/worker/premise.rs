@@ -43,6 +43,7 @@ pub(super) enum Confirmation {
     Unconfirmed,
 }
 
+/// The result of checking, just before a plan is applied, that the reason for it (its premise) still holds.
 #[derive(Debug, PartialEq, Eq)]
 enum PremiseCheck {
     Holds,
@@ -141,6 +142,8 @@ impl<A: Actuator> TargetWorker<A> {
         gauge_check
     }
 
+    /// Checks that nobody else has paused the target last, because quorate must not undo another party's
+    /// pause.
     async fn check_last_pause(&self) -> PremiseCheck {
         match self.actuator.find_other_pauser().await {
             Ok(None) => PremiseCheck::Holds,

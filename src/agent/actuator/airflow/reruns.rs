@@ -120,9 +120,12 @@ fn run_path(dag: &str, run: &str) -> String {
     format!("/api/v2/dags/{}/dagRuns/{}", percent_encode_value(dag), percent_encode_value(run))
 }
 
-/// Returns the automatic runs that a plan may cover: failed ones that show no sign of an earlier clear
-/// (rerun), and those that were cleared after the period, as an earlier attempt at the plan would have done.
-/// `runs` must be sorted by the time at which they were due.
+/// Returns the automatic runs that a plan may cover. `runs` must be sorted by the time at which they were
+/// due. Airflow reruns a run when it is "cleared". There are two kinds of candidates:
+///
+/// - Failed runs with no sign of an earlier clear.
+/// - Runs that were queued again after the period. An earlier attempt at this plan may have cleared them, so
+///   they still belong to it.
 fn select_candidates(runs: &[DagRun], period: TaskFailurePeriod) -> Vec<&DagRun> {
     let is_automatic =
         |run: &&DagRun| is_automatic_run(&run.dag_run_id, &run.run_type, run.triggered_by.as_deref());

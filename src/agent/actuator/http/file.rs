@@ -66,13 +66,16 @@ pub(super) enum HttpTargetSpec {
     Notice { tell: RequestTemplate },
 }
 
+/// One HTTP request from the file, with placeholders for its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestTemplate {
     pub(super) method: Method,
     pub(super) url: TextTemplate,
     pub(super) headers: Vec<(HeaderName, TextTemplate)>,
     pub(super) body: Option<(TextTemplate, ValueEscaping)>,
+    /// The statuses that mean success. If it is empty, any 2xx status does.
     expect: Vec<StatusCode>,
+    /// The statuses that mean that an earlier request has already applied the change, such as 409.
     done: Vec<StatusCode>,
 }
 

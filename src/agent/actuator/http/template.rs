@@ -48,11 +48,15 @@ const SECRET_PREFIX: &str = "secret.";
 /// The prefix of a `{target.NAME}` placeholder, which stands for a part of the target's name.
 const LABEL_PREFIX: &str = "target.";
 
+/// A part of a template: literal text, or a placeholder that is filled in for each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TemplateSegment {
     Text(String),
+    /// A built-in placeholder.
     Word(Placeholder),
+    /// The secret with this name.
     Secret(String),
+    /// The part of the target's name that this placeholder of its pattern has matched.
     Label(String),
 }
 

@@ -53,10 +53,13 @@ pub struct KubernetesActuator {
     last_read: Mutex<Option<VersionedState>>,
 }
 
+/// An object's state as it was read from Kubernetes.
 #[derive(Clone, Debug)]
 struct VersionedState {
     state: DesiredState,
+    /// The object's `resourceVersion`. Kubernetes refuses a change that names an outdated one.
     version: String,
+    /// Who has suspended the object, if that was not quorate.
     other_suspender: Option<String>,
 }
 
