@@ -74,6 +74,7 @@ impl std::fmt::Debug for LocalFacts<'_> {
 /// The result of checking some links: `Ok` if all of them are satisfied.
 type Check = Result<(), Box<Obstacle>>;
 
+/// The state of explaining one policy's decision in one cycle. Each check adds to `steps`.
 struct ChainWalk<'a> {
     cycle: &'a Cycle,
     evaluation: &'a Evaluation,

@@ -141,6 +141,9 @@ impl Threshold {
         }
     }
 
+    /// Returns whether a value of this severity keeps a symptom going. That is so if it is worse than the
+    /// level at which the symptom ends (`leave`). The second test matters if both levels are equal: a value
+    /// exactly on them starts the symptom, so it must not also end it.
     fn is_unrecovered(self, severity: Quantity) -> bool {
         severity > self.severity(self.leave) || severity >= self.severity(self.enter)
     }

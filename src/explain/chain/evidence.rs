@@ -16,24 +16,19 @@ use quorate_types::{Millis, UnixMillis};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// The detector reports the symptom, which is this old.
-    Found {
-        age: Millis,
-    },
+    Found { age: Millis },
     /// The condition holds, and the detector waits until it has done so for `hold`. A histogram `is_sparse`: it has a
     /// value only while it has events.
-    Pending {
-        hold: Millis,
-        is_sparse: bool,
-    },
-    /// The value is between the threshold and `until`, so it neither starts a symptom nor ends one.
-    Between {
-        is_certain: bool,
-    },
+    Pending { hold: Millis, is_sparse: bool },
+    /// The value is between the threshold and `until`, so it neither starts a symptom nor ends one. With
+    /// `above = 100` and `until = 80`, 90 is such a value. A value is a range, and `is_certain` is false if
+    /// one end of the range would count as recovered.
+    Between { is_certain: bool },
+    /// The value shows no symptom.
     Clear,
     /// A histogram has had no events for this long.
-    Idle {
-        age: Millis,
-    },
+    Idle { age: Millis },
+    /// The window shows neither the symptom nor its absence.
     Unknown,
 }
 

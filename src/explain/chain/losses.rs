@@ -47,6 +47,7 @@ pub(super) enum Loss {
     Uncounted,
 }
 
+/// An indicator that has no usable value, and the way in which it was lost.
 pub(super) struct LostInput<'a> {
     pub(super) indicator: &'a Indicator,
     pub(super) reading: IndicatorReading,

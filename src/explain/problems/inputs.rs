@@ -40,7 +40,9 @@ struct SourceRun {
     last: Moment,
     /// The time of the export before the last.
     previous: UnixMillis,
-    /// Whether a periodic source has had a run of `page_after`. Silence is normal for a source that only reports events.
+    /// Whether the source is known to export all the time, so that its silence is a loss. A periodic source
+    /// becomes steady once it has exported for `page_after` without a long pause. Silence is normal for a
+    /// source that only reports events.
     is_steady: bool,
     is_paused: bool,
 }

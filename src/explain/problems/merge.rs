@@ -28,8 +28,9 @@ type Version<'a> = (&'a str, &'a Problem);
 /// replica that made them. The committee tolerates `max_faults` (f) faulty replicas.
 #[must_use]
 pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProblem> {
-    // f + 1 reports include a correct replica's. If fewer than 2f + 1 replicas answer, all but f of them are
-    // enough, so that f faulty ones cannot hide a problem.
+    // Normally f + 1 reports are needed, because they include a correct replica's. If fewer than 2f + 1
+    // replicas answer, all but f of them are enough, so that f faulty ones cannot hide a problem. With f = 1,
+    // that is two reports if three or four replicas answer, and one report if only one or two do.
     let needed = lists.len().saturating_sub(max_faults).clamp(1, max_faults + 1);
     let mut shared: BTreeMap<ProblemKey, Vec<Version<'_>>> = BTreeMap::new();
     let mut merged = Vec::new();

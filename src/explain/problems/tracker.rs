@@ -41,6 +41,7 @@ impl Observation {
     }
 }
 
+/// The state of one problem in a [`Tracker`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Tracked {
     pub(super) health: Health,
@@ -51,6 +52,7 @@ pub(super) struct Tracked {
     pub(super) is_restored: bool,
 }
 
+/// Follows each problem from one observation to the next, to decide when it pages and when its page ends.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Tracked>", into = "Vec<Tracked>")]
 pub(super) struct Tracker {
