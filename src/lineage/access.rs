@@ -25,6 +25,7 @@ const MAX_EARLIER_ACCESSES: usize = 16;
 /// The end time used for an access that has not ended.
 pub(crate) const OPEN_ACCESS_END_TIME: UnixMillis = UnixMillis::new(u64::MAX);
 
+/// One run's use of one data set, which may have happened at any time between `from` and `to`.
 pub(crate) struct DatasetAccess<'a> {
     pub(crate) run: &'a LineageRun,
     /// The hash of the run's spelling of the data set name. Unlike the canonical name, it does not depend on
@@ -33,7 +34,9 @@ pub(crate) struct DatasetAccess<'a> {
     pub(crate) from: UnixMillis,
     pub(crate) to: UnixMillis,
     pub(crate) effect: TableEffect,
+    /// The version of the data set that the run reports as its input, such as a table snapshot.
     pub(crate) read_version: Option<&'a str>,
+    /// The version that the run reports as its output.
     pub(crate) written_version: Option<&'a str>,
     /// An earlier access by an upstream task that read or deleted the rows that this access writes. When
     /// checking for races with other workflows, the two accesses are treated as one.
@@ -45,10 +48,14 @@ pub(crate) struct DatasetAccess<'a> {
     pub(crate) awaits_sql: bool,
 }
 
+/// The first half of a change that two tasks of a workflow make together. For example, one task deletes a
+/// day's rows, and the next one inserts them again.
 pub(crate) struct UpstreamAccess<'a> {
     pub(crate) run: &'a LineageRun,
     pub(crate) from: UnixMillis,
+    /// The effect of the upstream task alone.
     pub(crate) own: TableEffect,
+    /// The combined effect of both tasks.
     pub(crate) together: TableEffect,
 }
 
@@ -97,6 +104,7 @@ impl<'a> DatasetAccess<'a> {
         self.effect.write.as_ref().map(|(how, _)| *how)
     }
 
+    /// Returns when the change began, which is in the upstream task if two tasks make it together.
     pub(crate) fn earliest_start(&self) -> UnixMillis {
         self.opening.as_ref().map_or(self.from, |opening| opening.from)
     }

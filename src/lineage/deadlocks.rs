@@ -41,6 +41,7 @@ fn job_and_ancestor_names(job: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(job), |name| name.rsplit_once('.').map(|(parent, _)| parent))
 }
 
+/// A node in the graph of who waits for whom. `waits_for` has the indexes of other nodes.
 struct WaitNode<'a> {
     pool: &'a PoolSnapshot,
     claim: &'a PoolSlotUsage,

@@ -139,11 +139,15 @@ type GaugeValues = BTreeMap<(SeriesSubject, Dataset), [usize; 4]>;
 /// The working state of one call to [`Tracker::advance`].
 #[derive(Default)]
 struct WindowAccumulator {
+    /// The start of the window.
     since: UnixMillis,
     /// The runs that received events in this window that may reveal an earlier overlap with other runs.
     updated_runs: BTreeSet<NameHash>,
+    /// The time of the first new lock or access event in this window. Lock hazards that were complete before
+    /// then have already been counted.
     first_step: Option<UnixMillis>,
     values: GaugeValues,
+    /// The data sets on which a hazard may have been missed. Their counts are only lower bounds.
     unknown: BTreeSet<Dataset>,
 }
 
@@ -199,6 +203,8 @@ struct RetentionBudget {
 }
 
 impl RetentionBudget {
+    /// Charges `value` to the budget, and returns whether it still fits. A value that does not fit is charged
+    /// too, so all later ones are refused.
     fn admit(&mut self, value: &impl BorshSerialize) -> bool {
         self.count += 1;
         self.bytes += encoded_size(value);

@@ -44,6 +44,7 @@ const MAX_REPORTED_HAZARDS: usize = 16;
 /// The namespace and name of a lock or shared resource.
 type ResourceName<'a> = (&'a str, &'a str);
 
+/// An event in which a run acquires, releases, reads or writes a resource.
 #[derive(Clone, Copy)]
 struct ProgramStep<'a> {
     event: &'a LineageEvent,
@@ -58,6 +59,8 @@ struct ProgramStep<'a> {
 struct ClockedStep<'a> {
     step: ProgramStep<'a>,
     held: Vec<ProgramStep<'a>>,
+    /// The run's own entry in its vector clock at this step. The step happens before a step of another run if
+    /// that run's clock has reached this value for this run.
     tick: u32,
 }
 

@@ -29,6 +29,7 @@ enum OrderNode {
     Task(NameHash, NameHash),
 }
 
+/// A graph of which runs are known to end before others start. Such runs cannot race.
 pub(crate) struct RunOrder<'a> {
     runs: &'a Runs,
     /// For each node, the nodes that end before it starts.

@@ -63,6 +63,7 @@ impl<'a> RaceSide<'a> {
         self.opening.map_or(self.access.from, |opening| opening.from)
     }
 
+    /// Returns what this side does to the table, including the upstream task's part if it has one.
     pub(crate) fn table_effect(self) -> &'a TableEffect {
         self.opening.map_or(&self.access.effect, |opening| &opening.together)
     }
@@ -255,6 +256,8 @@ fn find_race<'a>(
     Some(race)
 }
 
+/// Returns whether the run completed a write, and reports another version than it read. If two such runs read
+/// the same version, neither saw the other's write, which proves a race.
 fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
     let has_completed = matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Completed)));
     has_completed && access.write_kind().is_some() && access.written_version != access.read_version

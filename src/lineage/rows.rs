@@ -77,6 +77,7 @@ fn encode_constant(constant: &str) -> Option<(ConstantType, i128)> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RowSet(Vec<Column>);
 
+/// The values that one column can have in a set of rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 struct Column {
     name: NameHash,

@@ -40,8 +40,10 @@ const MAX_TABLES: usize = 256;
 /// some levels.
 const MAX_RECURSION: usize = 16;
 
+/// How a run changes a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum WriteKind {
+    /// The run writes the table, but nothing shows how.
     Unknown,
     /// Rows are added.
     Append,
@@ -215,6 +217,7 @@ struct StatementAnalyzer {
     condition: Option<NameHash>,
 }
 
+/// What the statements so far have done to one table.
 struct TableState {
     name: Vec<NameHash>,
     effect: TableEffect,
@@ -447,6 +450,9 @@ impl StatementAnalyzer {
         self.record_table_write(how, hash_table_name(table), RowSet::default())
     }
 
+    /// Records a write of `rows` to the table `name`. The table's effect then also includes the reads so far,
+    /// because this write may depend on them. It is atomic only if this write is in the same transaction as
+    /// the first access to the table.
     fn record_table_write(&mut self, how: WriteKind, name: Vec<NameHash>, rows: RowSet) -> Option<()> {
         let rows = rows.with_condition(self.condition);
         let transaction = self.transaction;
