@@ -21,12 +21,15 @@ use quorate_types::SourceId;
 /// still read those sources' series through selectors that specify no source.
 const UNNAMED_RESERVE_DIVISOR: usize = 8;
 
+/// An amount of space in a report, as a number of series and their encoded size. It is used for both limits
+/// and usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReportCapacity {
     pub(crate) series: usize,
     pub(crate) bytes: usize,
 }
 
+/// A series that competes for space in a report that cannot hold all series.
 struct CandidateSeries {
     /// Whether the series belongs to a source that no policy names.
     is_unnamed: bool,
@@ -145,7 +148,9 @@ impl ReportCapacity {
         let mut needed_by_source = Self::default();
         let mut is_unnamed = false;
         for ((key, summary), bytes) in series {
-            // A series ranks by what its source needs up to it, so small sources fit completely.
+            // A series ranks by the space that its source needs up to and including it. With series of equal
+            // size, every source's first series thus comes before any source's second. So a source with 10
+            // series fits completely, even beside one with 100,000.
             let starts_source = candidates.last().is_none_or(|previous| previous.key.source != key.source);
             if starts_source {
                 needed_by_source = Self::default();

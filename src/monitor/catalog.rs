@@ -35,6 +35,7 @@ const LARGE_FIRST_VALUE_LIFETIME: Millis = Millis::from_secs(180);
 /// The number of ended series that are kept per source. The end of any further one looks like lost data.
 const MAX_ENDED_SERIES: usize = 4_096;
 
+/// What has arrived under one metric name from one source.
 #[derive(Clone, Debug, Default)]
 struct CatalogMetric {
     /// The type of the metric's newest series, or `None` if every point so far was refused.
@@ -45,6 +46,7 @@ struct CatalogMetric {
     has_buckets: bool,
     /// The reason why the metric's points were refused. Set only until a point is accepted.
     refused: Option<RefusalReason>,
+    /// Whether a policy names this metric and its source.
     is_read: bool,
     /// Whether the metric is exported even if nothing happens, as a running total is.
     is_periodic: bool,
@@ -64,9 +66,11 @@ impl CatalogMetric {
     }
 }
 
+/// The metrics of one source, and its series that the status may need to mention.
 #[derive(Clone, Debug, Default)]
 struct CatalogSource {
     metrics: BTreeMap<String, CatalogMetric>,
+    /// The estimated memory of `metrics`, which is limited for each source.
     bytes: usize,
     /// Whether the source has a series that is exported even if nothing happens.
     is_periodic: bool,

@@ -22,6 +22,7 @@ const MAX_TRACKED_SOURCES: usize = 2_048;
 /// by default, longer than the usual export interval.
 const RECURRING_LOSS_WINDOWS: u64 = 9;
 
+/// The sources that a loss of samples may affect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LossScope {
     /// All sources.

@@ -1,7 +1,18 @@
-//! Finds the counts of failures in a row that a crashed sender may have broken with a success that it never exported.
+//! Keeps a crashed sender from making failures look consecutive when they were not.
 //!
-//! A report can name only whole sources as cut off, so this uses what the fold does after any gap (FOLD-R12).
-//! Invariant: the successes are incomplete for one window, and have no totals until the fold has ended that gap.
+//! A `failing` policy counts failures since the last success. Suppose that a worker exports two failures, has
+//! a success, and is killed before its next export. One more failure would then look like the third in a row.
+//!
+//! A report can name a crash directly (`cut_off`), but only for a whole source, which puts the counts of all
+//! its pipelines in doubt. So this module uses the fold's rule for gaps in the data instead (FOLD-R12), in
+//! two steps:
+//!
+//! First, one report lists the affected success counters as incomplete. The fold records a gap. One lookback
+//! (the setting `longest_hold`) later, it compares the counters' running totals to see whether the gap hid a
+//! success.
+//!
+//! Second, reports omit those totals until that comparison is over. Without totals, the fold assumes that the
+//! gap may have hidden a success, and no longer counts the failures before it as certain.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +28,12 @@ use quorate_types::{Millis, UnixMillis};
 /// The fold compares the totals one lookback after a gap, or later if windows lack a quorum.
 const LOOKBACKS_WITHOUT_TOTALS: u64 = 2;
 
+/// The success counters that a recent crash of a sender has put in doubt.
 #[derive(Clone, Debug)]
 pub(crate) struct Crashes {
     /// The selectors of successes that have lost a sender, each with the end of its newest incomplete window.
     incomplete_until: BTreeMap<Selector, UnixMillis>,
+    /// What the previous report declared as incomplete.
     previous_list: Option<IncompleteSeries>,
 }
 
@@ -52,8 +65,9 @@ impl Crashes {
             if affected_sources.peek().is_none() {
                 continue;
             }
-            // If the previous report already lists these successes as incomplete, the fold would merge both
-            // losses and date this one too early. So list the whole source as cut off instead.
+            // The fold takes consecutive incomplete reports for one loss. Real losses stay listed for a
+            // lookback, so it may date that loss a lookback earlier, before this crash. So if the previous
+            // report already lists these successes, list the whole source as cut off instead.
             if self.previous_list.as_ref().is_some_and(|previous| may_cover(previous, successes)) {
                 list.cut_off.extend(affected_sources.cloned());
                 continue;
@@ -75,25 +89,29 @@ impl Crashes {
         list.sources.extend(unseen.sources.union(&unseen.unheard).cloned());
     }
 
-    /// Removes the running totals from the success counters that recently lost a sender. They cover only the
-    /// surviving senders, so the fold would wrongly conclude that no success was missed. Also stores `list`
-    /// for the next window.
+    /// Removes the running totals from the summaries of success counters whose sender has recently crashed.
+    /// `current_list` is what this report declares as incomplete, and is stored for the next window. `now` is
+    /// the end of the window.
+    ///
+    /// The fold compares the totals from before and after a gap. A success that the crashed sender never
+    /// exported is in neither. Equal totals would thus wrongly prove that there was no success.
     pub(crate) fn hide_totals_and_store_list(
         &mut self,
         summaries: &mut SortedSummaries,
-        list: Option<&IncompleteSeries>,
+        current_list: Option<&IncompleteSeries>,
         now: UnixMillis,
         lookback: Millis,
     ) {
-        let previous = std::mem::replace(&mut self.previous_list, list.cloned());
-        self.incomplete_until.retain(|selector, until| {
-            // The time without totals restarts while this or the previous report lists these successes as
-            // incomplete.
+        let previous = std::mem::replace(&mut self.previous_list, current_list.cloned());
+        self.incomplete_until.retain(|selector, last_incomplete_at| {
+            // The fold compares totals only a lookback after the gap, and a further incomplete report extends
+            // the gap. So the countdown restarts with each such report. The previous list counts too, because
+            // `record_unseen` adds losses to it after this function has run for its window.
             let lists_selector = |list: &IncompleteSeries| may_cover(list, selector);
-            if list.is_some_and(lists_selector) || previous.as_ref().is_some_and(lists_selector) {
-                *until = now;
+            if current_list.is_some_and(lists_selector) || previous.as_ref().is_some_and(lists_selector) {
+                *last_incomplete_at = now;
             }
-            now.since(*until) <= lookback.times(LOOKBACKS_WITHOUT_TOTALS)
+            now.since(*last_incomplete_at) <= lookback.times(LOOKBACKS_WITHOUT_TOTALS)
         });
         if self.incomplete_until.is_empty() {
             return;
@@ -109,6 +127,7 @@ impl Crashes {
     }
 }
 
+/// Returns whether `list` may declare any series of `selector` as incomplete.
 fn may_cover(list: &IncompleteSeries, selector: &Selector) -> bool {
     let is_selected = |series: &SeriesKey| {
         series.name == selector.name && SeriesSelection::new([selector]).is_read_by_selector(series)

@@ -38,10 +38,14 @@ pub struct RelayedSources<S> {
     read_until: Option<UnixMillis>,
 }
 
+/// What a relay remembers about one source whose telemetry it forwards.
 #[derive(Debug, Default)]
 struct RelayedSourceState<S> {
+    /// When a request last contained the source, or may have.
     carried_at: UnixMillis,
+    /// The relay's queues through which the source's requests have passed.
     senders: BTreeSet<S>,
+    /// When a request that may have contained the source was last lost. No earlier time is confirmed.
     missed_at: UnixMillis,
 }
 
@@ -75,6 +79,9 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
 
     /// Records a lost request from a client that has previously sent the sources in `sent` and whose token
     /// allows the sources in `permitted`.
+    ///
+    /// The request's contents are unknown, so each of these sources may have lost samples. Heartbeats will
+    /// confirm delivery for them only from `now` on.
     pub fn record_loss_for_sources(
         &mut self,
         sent: &BTreeSet<SourceId>,
@@ -283,6 +290,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     ///
     /// `progress.next` is the number of its first undelivered body, and `progress.lost` its running count of
     /// lost ones.
+    ///
+    /// For example, bodies up to number 40 were on disk at 12:00:00, and up to 55 at 12:00:02. If `next` is
+    /// 50, everything until 12:00:00 is delivered.
     fn record_sender_progress(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
         let SenderProgress { sender, next, lost } = progress;
         let empty_period = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };

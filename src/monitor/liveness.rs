@@ -13,6 +13,7 @@ use quorate_types::{Quantity, SourceId, WindowIndex};
 /// The name of the synthetic heartbeat series, a gauge with the value 1.
 const HEARTBEAT_METRIC_NAME: &str = "quorate.heartbeat";
 
+/// The sources that have sent data, for each open window.
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveSources(BTreeMap<WindowIndex, BTreeSet<SourceId>>);
 

@@ -96,6 +96,9 @@ impl Route {
 
     /// Stores when the source first used the other route `name`, which later shows whether that route has
     /// replaced this one. Returns whether anything changed.
+    ///
+    /// For example, a source moves from relay A to relay B. B's route must ignore the last requests through
+    /// A. Otherwise A could later seem to have replaced B, and an outage of B would go unnoticed.
     fn record_use_of_other(&mut self, name: &str, used: UnixMillis) -> bool {
         let is_this_route_new = used <= self.first.plus(MAX_ROUTE_OVERLAP);
         let is_this_relay_alive = used <= self.seen.plus(IN_FLIGHT_GRACE_PERIOD);
@@ -121,6 +124,7 @@ impl Route {
     }
 }
 
+/// The sources that one client has sent, and the time of its last request.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct ClientActivity {
     last: UnixMillis,

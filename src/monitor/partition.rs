@@ -28,6 +28,8 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 /// even if no policy selects them, so this limit keeps them from exhausting the source's quota.
 const MAX_HEARTBEATS: usize = 64;
 
+/// Series summaries in key order. The kind is part of the key, because one series can arrive with two metric
+/// types.
 pub(crate) type SummariesByKind = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
 
 /// The summaries of a closed window, sorted by series key and metric kind. Building a map would compare all

@@ -248,6 +248,7 @@ fn leading_text(bytes: &[u8]) -> Option<&[u8]> {
     rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
+/// The number of refused points for each reason.
 pub type RefusalCounts = BTreeMap<RefusalReason, u64>;
 
 /// The number of refused points, by source. The key is `None` for invalid source names and for sources beyond
@@ -274,11 +275,15 @@ pub(crate) struct LostMetric {
     pub(crate) is_listed: bool,
 }
 
+/// One point as a batch stores it.
 #[derive(Clone, Debug)]
 struct BatchEntry {
+    /// The position of the point's series key in the batch's buffer of identities.
     identity: Range<usize>,
+    /// A hash of that key and the metric kind, by which the series is looked up.
     fingerprint: u64,
     sample: MetricSample,
+    /// Whether this is a further part of the previous data point, such as a summary's quantile.
     continues: bool,
 }
 

@@ -6,6 +6,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
 
+/// The series that policies use in ways that change what a report must contain.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct PolicyReads {

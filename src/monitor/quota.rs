@@ -79,6 +79,7 @@ impl Batch {
     }
 }
 
+/// The data that sources have recently lost to their quotas.
 #[derive(Clone, Debug)]
 pub(crate) struct Quotas {
     /// The data that each source has lost to quotas since the newest window closed.

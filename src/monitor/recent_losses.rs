@@ -49,9 +49,16 @@ struct Downtime {
     affects_all: bool,
 }
 
+/// The losses of samples within the last lookback (the setting `longest_hold`).
+///
+/// A loss matters beyond its own window. Suppose that a worker exports once a minute, and its first export is
+/// lost. The replica does not know that the worker exists, so its sums are too low until the next export.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentLosses {
+    /// This replica's last downtime, until every sender from before it has exported again or a lookback has
+    /// passed.
     downtime: Option<Downtime>,
+    /// The end of the newest loss that may affect any source. The monitor's start counts as one.
     all: Option<UnixMillis>,
     /// The newest loss that may affect any source without a dedicated partition.
     others: Option<UnixMillis>,

@@ -11,10 +11,13 @@ use quorate_documents::observation::SeriesKey;
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{SourceId, WindowIndex};
 
+/// The selection that each open window is reported with. It decides which samples are stored.
 #[derive(Clone, Debug)]
 pub(crate) struct SelectionTracker {
     /// The current selection: the set of series that reports include. If it is `None`, all series are stored.
     current: Option<Arc<SeriesSelection>>,
+    /// The windows that have skipped samples, each with the selection that was current then. Under a wider
+    /// selection, such a window would lack samples without declaring it.
     pinned: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
     /// Whether the monitor might still store series that no open window needs to report, because the set of
     /// selected series changed.

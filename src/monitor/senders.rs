@@ -83,6 +83,8 @@ pub(crate) struct PointInContext<'a> {
     pub(crate) context: PointContext,
 }
 
+/// What a point shows besides its value: that its sender has exported, or that it is part of a classic
+/// histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum PointRole {
     /// The point does not show that its sender has exported.
@@ -129,6 +131,7 @@ impl Export {
     }
 }
 
+/// A sender's newest export in a closed window, and what else is remembered about that sender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EarlierExport {
     pub(crate) export: Export,
@@ -138,8 +141,10 @@ pub(crate) struct EarlierExport {
     pub(crate) paired_at: UnixMillis,
 }
 
+/// The reason why Prometheus has no new samples from a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MissedScrape {
+    /// The scrape failed (`up` is 0), so the target may still be running.
     Failed,
     /// The sender is no longer a target.
     Removed,
@@ -167,6 +172,7 @@ struct FailingTarget {
 /// The time of each failing target's newest scrape. It covers all sources, because a target's series can name another job.
 pub(crate) type FailedScrapes = BTreeMap<SenderId, UnixMillis>;
 
+/// The newest export of each sender in one window.
 pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
 
 /// The newest exports of a partition's senders. A sender beyond the limit is not tracked, so it proves nothing.
@@ -324,7 +330,11 @@ impl Exports {
     }
 
     /// Links each sender that has no `up` series of its own to the failed scrape that wrote its end markers.
-    /// The markers have the same timestamp as that scrape.
+    ///
+    /// A scrape target can expose series with another `instance` label, as a Pushgateway does. When its
+    /// scrape fails, Prometheus writes end markers for those series, but `up = 0` only for the target.
+    /// Without this link, they would seem to have ended, although they are only unreachable. The markers and
+    /// that `up` sample have the same timestamp, which identifies the target.
     pub(crate) fn attribute_end_markers(
         &mut self,
         markers: impl Iterator<Item = (SenderId, UnixMillis)>,

@@ -84,6 +84,7 @@ impl<V> SeriesTable<V> {
     }
 }
 
+/// One series in the index.
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesEntry {
     pub(crate) key: Arc<SeriesKey>,
@@ -93,7 +94,9 @@ pub(crate) struct SeriesEntry {
     /// The time of the newest sample when a point last stated another unit than the one before it. It is zero if
     /// none has, and `None` before the first point.
     pub(crate) unit_changed_at: Option<UnixMillis>,
+    /// The canonical bytes of `key`, with which points are compared without being decoded.
     pub(crate) identity: Box<[u8]>,
+    /// A hash of `identity` and `kind`, by which the series is looked up.
     pub(crate) fingerprint: u64,
     pub(crate) last_sample: UnixMillis,
     /// The start time up to which this series' cumulative streams might have been evicted. A stream that
@@ -104,6 +107,7 @@ pub(crate) struct SeriesEntry {
     pub(crate) cadence: Option<Box<SeriesExportState>>,
 }
 
+/// The counts by which one source's series are limited.
 #[derive(Clone, Debug, Default)]
 struct IndexedSource {
     series: usize,

@@ -85,6 +85,7 @@ impl UnselectedSeries {
     }
 }
 
+/// The series of one partition whose samples are skipped, as far as a memory limit allows listing them.
 #[derive(Clone, Debug)]
 pub(crate) struct UnselectedList {
     /// The listed series, by source and fingerprint.

@@ -93,6 +93,7 @@ impl StreamKey {
     }
 }
 
+/// The running totals that one stream has sent in one window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CumulativeSamples {
     pub(crate) samples: SampleSet<Amount>,
@@ -100,6 +101,7 @@ pub(crate) struct CumulativeSamples {
     pub(crate) restarts: bool,
 }
 
+/// The samples of one open window, by stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WindowSamples {
     pub(crate) levels: BTreeMap<StreamKey, SampleSet<Quantity>>,
@@ -109,6 +111,7 @@ pub(crate) struct WindowSamples {
     scrapes: BTreeMap<(StreamKey, UnixNanos), HistogramScrape>,
     /// The time of each stream's end marker.
     pub(crate) ended: BTreeMap<StreamKey, UnixNanos>,
+    /// The memory that the samples use, in units of 64 bytes.
     held: usize,
     /// The memory that each source uses in this window. It is tracked only in the partition that several
     /// sources share.
@@ -123,6 +126,7 @@ pub(crate) struct SampleCursor<'a> {
     pub(crate) ended: &'a BTreeMap<StreamKey, UnixNanos>,
 }
 
+/// The streams of a window that a cursor has not visited yet, in key order.
 type Remaining<'a, V> = Peekable<btree_map::Iter<'a, StreamKey, V>>;
 
 pub(crate) fn take_if_next<'a, V>(remaining: &mut Remaining<'a, V>, key: &StreamKey) -> Option<&'a V> {
@@ -206,8 +210,9 @@ impl PartitionWindows {
         source: &str,
         per_stream: usize,
     ) -> Result<(), RefusalReason> {
-        // In the shared partition, a source's own usage counts twice, so it can grow only while it uses less
-        // than is free. In a dedicated partition, `usage` is zero.
+        // In the shared partition, a source's own usage counts twice: once in `held`, and once in `usage`. So
+        // it can grow only while it uses less than is free. One source thus takes at most half of the limit,
+        // and leaves space for the next. In a dedicated partition, `usage` is zero.
         let usage = self.usage_of(source, window);
         if self.held + usage.samples >= self.limits.samples {
             return Err(RefusalReason::TooManySamples);

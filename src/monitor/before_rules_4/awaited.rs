@@ -98,7 +98,8 @@ impl SeriesExportState {
         end: UnixMillis,
     ) -> Option<PendingSeries> {
         let age = end.since(self.time);
-        // Giving up on a series too early would make sums too low, so this uses the longer gap.
+        // `gaps` holds the last two times between samples. Giving up on a series too early would make sums
+        // too low, so this uses the longer one.
         let has_stopped = match self.gaps.into_iter().flatten().max() {
             Some(longest) => age.times(2) >= longest.times(3), // Silent for 1.5 intervals.
             None => age > limit,
@@ -395,6 +396,9 @@ fn group_by_metric<'a>(
 }
 
 /// Returns the names of the metrics that have a series which both selections read.
+///
+/// For such a metric, `added` only widens what `before` already selected, for example from one queue to all
+/// queues. The series that are known so far do not show how rarely the new ones export.
 fn metrics_read_by_both<'a>(
     metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'a>>,
     added: &SeriesSelection,

@@ -30,6 +30,7 @@ use crate::{
 use quorate_documents::rules::Rules;
 use quorate_types::{Quantity, SourceId, UnixMillis};
 
+/// The newest running total of a cumulative stream, and its time. The next increase is measured from it.
 #[derive(Clone, Debug)]
 struct StreamPosition {
     last: Amount,

@@ -26,8 +26,11 @@ pub(crate) enum AffectedSources {
 /// A time range, from the first to the last timestamp.
 type LossRange = (UnixMillis, UnixMillis);
 
+/// The time ranges of dropped samples that the monitor task has not collected yet.
 #[derive(Debug, Default)]
 struct DroppedRanges {
+    /// The sources with a dedicated partition. Their losses are tracked by name, and those of all others
+    /// together.
     reserved_sources: BTreeSet<SourceId>,
     spans: BTreeMap<AffectedSources, LossRange>,
     /// The losses from requests that were never decoded. The map is bounded, because each client has a

@@ -105,10 +105,13 @@ impl EndpointCounters {
     }
 }
 
+/// The state that all handlers of the ingest endpoint share.
 #[derive(Clone)]
 struct IngestEndpoint {
     monitor: MonitorHandle,
+    /// How long a response waits for the monitor task to process its batch.
     result_timeout: Duration,
+    /// The memory budget for buffered request bodies.
     body_memory: PermitPool,
     decoding: DecoderPool,
     counters: Arc<EndpointCounters>,
@@ -297,10 +300,15 @@ impl AllowedSources {
     }
 }
 
+/// The outcome of a request, before it is encoded in the request's format.
 enum IngestResponse {
+    /// The batch of metrics was queued for the monitor. Some of its points may still be rejected.
     Accepted(BodyFormat, IngestProgress),
+    /// The request's lineage events were passed on.
     Events(EventsOutcome),
+    /// The whole request was rejected. `form` is `None` if its content type is not supported.
     Refused { form: Option<BodyFormat>, status: StatusCode, why: String },
+    /// The replica has no capacity now, so the client should retry.
     Overloaded(BodyFormat),
 }
 
@@ -434,8 +442,10 @@ impl IngestEndpoint {
             return self.reject_overloaded(BodyFormat::Lineage, client, tenant);
         };
         if !outcome.ingested.rejected.is_empty() {
-            // Only rejections remain in the batch, for the monitor's counters. Their placeholder events mark
-            // the affected data sets as incomplete, instead of the whole source.
+            // The accepted events were moved out, so the batch holds only rejections. It is queued just to
+            // update the monitor's counters, and must record no loss there. That would mark the whole source
+            // as incomplete. Lineage analysis instead marks only the affected data sets, through placeholder
+            // events.
             batch.ignore_losses();
             drop(self.monitor.enqueue_batch(batch, tenant));
         }

@@ -150,6 +150,7 @@ pub struct SharedLineageState {
     hazards: Arc<Mutex<VecDeque<Hazard>>>,
 }
 
+/// The lineage events that wait for analysis. This is the only lineage state that the endpoint locks.
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct IncomingEvents {
     inbox: EventInbox,
@@ -158,6 +159,7 @@ struct IncomingEvents {
     last_unavailable_at: Option<UnixMillis>,
 }
 
+/// The state of lineage analysis, which advances when a window closes.
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct AnalysisState {
     tracker: Tracker,
@@ -167,12 +169,16 @@ struct AnalysisState {
     /// logged.
     #[borsh(skip)]
     flaws: Flaws,
+    /// Whether events may have been missing in the previous window. It is kept so that only a change is
+    /// logged.
     #[borsh(skip)]
     was_partial: bool,
+    /// The data sets on which a race may have been missed in the previous window. Only new ones are logged.
     #[borsh(skip)]
     unknown: BTreeSet<GaugeAttributes>,
 }
 
+/// The attributes of a lineage gauge, such as the namespace and name of its data set.
 type GaugeAttributes = Vec<(&'static str, String)>;
 
 /// Whether the replica was still accepting events when its lineage state was saved.
@@ -472,6 +478,9 @@ fn keep_races_as_lower_bounds(gauges: &mut Vec<Gauge>, monitor: &mut Monitor) {
 }
 
 /// Copies each data set's gauges under the alternate names by which the selectors of `window` refer to it.
+///
+/// Analysis reports each data set under one name. A policy that spells the name differently would otherwise
+/// match no gauge.
 fn add_selected_spellings(gauges: &mut Vec<Gauge>, monitor: &Monitor, window: WindowIndex) {
     let Some(selection) = monitor.selection(window) else { return };
     let selected_datasets = selection

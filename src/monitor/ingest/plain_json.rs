@@ -92,6 +92,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     format!("line {line}, column {column}: {why}")
 }
 
+/// The body of a request: one source and its samples.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SampleBatch {
@@ -112,6 +113,8 @@ struct PlainSample {
     attributes: PlainAttributes,
 }
 
+/// What a sample's value is: a current level (`Gauge`), a running total (`Counter`), or a number of new
+/// events (`Increase`).
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum PlainSampleKind {

@@ -211,6 +211,7 @@ fn error_at(byte: usize, why: impl Into<RemoteWriteErrorKind>) -> RemoteWriteErr
     RemoteWriteError { series: None, byte, why: why.into() }
 }
 
+/// The state of decoding one remote-write body into a batch.
 struct WriteRequestReader<'r, 'a> {
     into: &'r mut BatchAssembler<'a>,
     /// The `job` label of the previous series, or `Some(None)` if it had none.
@@ -304,8 +305,11 @@ impl<'a> WriteRequestReader<'_, 'a> {
             Some("gauge" | "gaugehistogram") => false,
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
             Some("histogram" | "summary") => has_counter_suffix(name),
-            // Under rules 4, a policy that reads a counter overrides metadata, which names no job. A
-            // summary's quantiles stay gauges, although they have the name under which its count is read.
+            // Under rules 4, a policy that reads a counter overrides metadata. Metadata names no job, so it
+            // may describe another job's metric of the same name.
+            //
+            // A series with a `quantile` label stays a gauge. A policy reads the count of the summary
+            // `latency` under the name `latency`, and the summary's quantiles arrive under that name too.
             Some(_) | None if by_policies == Some(true) && rules.counters_override_metadata() => {
                 self.labels.value(QUANTILE_ATTRIBUTE).is_none()
             }

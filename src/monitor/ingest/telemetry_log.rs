@@ -41,6 +41,7 @@ const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 /// The shortest time for which records are kept. It has several exports of a sender with the usual interval of a minute.
 const MIN_RETENTION: Millis = Millis::from_secs(5 * 60);
 
+/// A message for the thread that writes the log.
 #[derive(Debug)]
 enum Command {
     Append {

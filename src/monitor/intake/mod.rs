@@ -289,9 +289,11 @@ impl Monitor {
         self.export_tracker.sync_with_origins(origins);
         let start = window.start(self.parameters.window);
         let window_end = window.end_time(self.parameters.window);
-        // A window's samples still reach a relay during the grace period, from `window_end` until `now`. So
-        // the relay must also confirm that time, up to one further window. The second half of a long grace
-        // period is exempt, to allow for slow relays.
+        // A sample from the end of a window may reach the relay only after `window_end`. So the relay must
+        // also confirm delivery for the time since then, up to one further window.
+        //
+        // The most recent part of that time is exempt, because its heartbeat may not have arrived yet. That
+        // part is `MAX_HEARTBEAT_AGE`, or half of the time since `window_end` if that is longer.
         let allowed_lag = MAX_HEARTBEAT_AGE.max(Millis::new(now.since(window_end).as_millis() / 2));
         let required_until =
             now.minus(allowed_lag).clamp(window_end, window_end.plus(self.parameters.window));

@@ -116,7 +116,9 @@ impl Monitor {
             }
             let has_new_overflow = self.overflows.record(&point, context);
             if has_new_overflow {
-                // An overflow gauge keeps only one of its values, so not even a total is known.
+                // The overflow series of a counter has all the surplus events, so a sum over the whole metric
+                // is still right. That of a gauge keeps only one of the surplus values, so the whole metric
+                // is incomplete.
                 let part = if point.sample.kind == MetricKind::Gauge {
                     LostPart::Metric(&key.name)
                 } else {

@@ -10,6 +10,7 @@ use crate::{
 use quorate_documents::observation::WindowSummary;
 use quorate_types::{Digest, SourceId, WindowIndex};
 
+/// How many points of a batch were accepted and refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IngestOutcome {
     /// The number of accepted points, including duplicates.
@@ -101,6 +102,7 @@ impl UnseenSources {
     }
 }
 
+/// The error for a request to close a window that is older than the oldest open one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("window {window} is already closed; the oldest open window is {oldest_open}")]
 pub struct AlreadyClosed {

@@ -177,8 +177,9 @@ fn add_increases(series: &mut CombinedSeries, increases: impl Iterator<Item = (I
         CombinedValue::Growth(growth) => *growth,
         CombinedValue::Level(_) | CombinedValue::Unchanged => CombinedGrowth::default(),
     };
-    // The fold counts only the events of a sampled series. Marking this one as sampled must not make its
-    // value from an earlier window look new, so that value becomes only possible, and its rate unknown.
+    // The fold counts events only from a series that is marked as sampled, so this one must be marked. But
+    // its `newest` increase was carried over from an earlier window, and would then look new. So move that
+    // increase to `doubtful`, where it raises only the upper bound, and drop its rate.
     if series.freshness != Freshness::Sampled {
         series.freshness = Freshness::Sampled;
         growth = CombinedGrowth {

@@ -157,8 +157,9 @@ impl<'a> SeriesCombiner<'a> {
         let has_counter_sample = self.apply_counter_samples(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
-        // Prometheus also writes a marker when a scrape fails, which does not end the series. A recent
-        // failure makes the stream unreachable. An older one does not, so its marker is ignored here.
+        // Prometheus also writes an end marker when a scrape fails, which does not end the series. After a
+        // recent failure, the stream is unreachable, and that keeps the series from ending. A failure that is
+        // over a lookback old may no longer have that effect, so its marker is ignored here.
         self.has_end_marker |= marker.is_some() && !window.closing.has_late_failure(window.key.sender);
         self.has_failing_target |= stream.is_unreachable && window.failed_scrape.is_some();
         let interval = stream.established_interval(window);
@@ -271,7 +272,8 @@ impl<'a> SeriesCombiner<'a> {
         lost_until: Option<UnixMillis>,
     ) -> Option<CombinedSeries> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
-        // After a start or a loss, a regular sender may look new.
+        // After a start or a loss, a regular sender may look new, because its earlier exports were missed.
+        // Assume that there is one, so that `add_rate` spreads a first increase over its period.
         self.has_regular_sender |= lost_until.is_some();
         // The loss reaches into this window, so the window's statistics may lack samples.
         let is_partial = lost_until.is_some_and(|until| until > closing.start());
@@ -405,6 +407,9 @@ impl<'a> SeriesCombiner<'a> {
     /// Returns the amounts of the streams that may have ended because new ones appeared, in the worst case.
     /// Each new stream either replaces one that has been silent since it started, or is short-lived itself. So
     /// one such candidate may have ended per new stream, and the worst case takes the largest ones.
+    ///
+    /// For example, three workers have 5, 3 and 2 running jobs, and then a fourth one starts. Until the three
+    /// export again, it may have replaced any one of them. The result is `[5]`.
     fn largest_replaced_amounts(&self, amount: impl Fn(&Part<'_>) -> Quantity) -> Vec<Quantity> {
         let latest_start = self.parts.iter().map(|part| part.stream.first).max();
         let is_candidate = |part: &&Part<'_>| {

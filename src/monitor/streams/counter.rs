@@ -30,12 +30,14 @@ const MAX_CORRECTION_STEPS: i64 = 10;
 /// The increases of a series in one window, by the age of their period's start.
 pub(super) type IncreasesByAge = BTreeMap<IncreaseAge, Quantity>;
 
+/// The state of one counter or histogram stream. Most fields describe its newest window with samples.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Counter {
     /// The running total of a cumulative stream.
     total: Option<RunningTotal>,
-    /// The increase in the newest window with samples, and what may have to be added to it.
+    /// The increase that certainly belongs to the newest window with samples.
     pub(super) newest: Amount,
+    /// A further increase that may belong to earlier exports instead. It raises only the upper bound.
     pub(super) doubtful: Amount,
     /// The longest period that one of those increases covers.
     pub(super) period: Millis,
@@ -60,6 +62,7 @@ pub(super) struct Pace {
     pub(super) elapsed: Millis,
 }
 
+/// The newest total of a cumulative stream, its time, and any recent fall that the sender may still correct.
 #[derive(Clone, Debug, Default)]
 struct RunningTotal {
     amount: Amount,
@@ -142,6 +145,9 @@ impl Dip {
     /// is the dip in progress, if any.
     ///
     /// Returns `None` if the peak is so small that new events could easily reach it again.
+    ///
+    /// For example, an exporter reads a total of 5,000 from a database, then 0 because a query failed, and
+    /// then 5,010. Only 10 events are certainly new.
     fn without_restart(
         earlier: Option<Box<Self>>,
         before: &Amount,
@@ -299,6 +305,9 @@ impl Counter {
 
     /// Returns the time of the sender's export in this window, if that export omits this delta counter and so
     /// shows that it has not risen since its last sample at `newest`.
+    ///
+    /// A sender of deltas exports a counter only when it has risen. So its other metrics show that it is
+    /// alive, and that the increase is zero.
     pub(super) fn omitting_export_time(
         &self,
         newest: UnixMillis,
@@ -362,6 +371,9 @@ impl Counter {
 }
 
 /// Returns whether the period between two samples is an outage. `gaps` are the stream's gaps before this window.
+///
+/// For example, a sender exports every 10 s, and then nothing arrives for 2 minutes. The next increase has
+/// the events of twelve exports, and would look like a burst if it counted as one.
 fn covers_outage(since: UnixMillis, until: UnixMillis, gaps: Gaps, window: &StreamWindow<'_>) -> bool {
     let closing = window.closing;
     let gap = until.since(since);

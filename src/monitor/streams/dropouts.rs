@@ -35,6 +35,9 @@ impl SenderStreams {
     /// Gives a summary to each dropout: a gauge or up-down counter whose value has expired without an end
     /// marker, while its sender still exports. Its last value may still be true, so it stays a possible part
     /// of its metric's sums for a while.
+    ///
+    /// For example, a sender last set the length of queue A to 50, and now exports only queue B with 3. The
+    /// sum over both queues is then reported as 3 to 53, because A may still have its jobs.
     pub(super) fn keep_dropouts(
         &mut self,
         closing: &Closing<'_>,

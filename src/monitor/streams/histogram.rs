@@ -8,6 +8,7 @@ use quorate_types::{Millis, Quantity};
 /// The period to which all values are scaled. It is long, so that a whole-numbered weight is precise.
 const COMMON_PERIOD: Millis = Millis::from_secs(86_400);
 
+/// The newest values of all senders of one histogram series, merged so far.
 #[derive(Default)]
 pub(super) struct PooledValues(NewestValues);
 
@@ -15,6 +16,9 @@ impl PooledValues {
     /// Adds the newest values of a stream, which cover `period`. They are weighted by how often that period
     /// fits into `COMMON_PERIOD`. Unless `is_certain`, the sender may have ended, and its values count as
     /// doubtful.
+    ///
+    /// Without weights, a sender that exports every 60 s would count six times as much as an equally busy one
+    /// that exports every 10 s.
     pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
         let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
         // This reads the count of the earlier doubtful values, so it comes first.

@@ -224,8 +224,11 @@ impl SenderStreams {
         ended: &BTreeSet<SeriesId>,
         index: &SeriesIndex,
     ) {
-        // A recording rule's series also ends if it is computed from a scrape target that is failing. In the
-        // shared partition, that target may belong to any other source, so its outage proves nothing.
+        // Prometheus also ends a recording rule's series if its input comes from a target whose scrapes fail.
+        // Such a series will return, so it is not recorded as ended.
+        //
+        // This applies only in a dedicated partition (`has_quota`). In the shared one, the failing target may
+        // belong to any other source.
         let has_outage =
             closing.has_quota && self.exports.has_outage_since(closing.end().minus(MAX_RULE_DELAY));
         for entry in ended.iter().filter_map(|series| index.entry(*series)) {
@@ -281,8 +284,9 @@ impl SenderStreams {
             // Selects the sender's samples around that time, whether they were early or not.
             let of_last_export = (sender, at.minus(spread), false)..=(sender, at.plus(spread), true);
             let mut samples = last_samples.range(of_last_export).peekable();
-            // All counters with a known interval must agree. A young one whose only gap includes a lost
-            // export wrongly seems early.
+            // The exit was clean only if every counter with a known interval was exported early. One counter
+            // is not enough. If a new counter's only gap includes a lost export, its next regular export
+            // wrongly seems early.
             let has_exited_cleanly = samples.peek().is_some() && samples.all(|(_, _, is_early)| *is_early);
             if !has_exited_cleanly {
                 cut_off.push((source, sender));
@@ -344,6 +348,9 @@ impl SenderStreams {
     /// Returns whether the `first_value` of a new counter from `sender` continues one of the `old_totals` of
     /// its series, and so must not count from zero. An exporter that reads its totals from a database states
     /// a new start time after each restart.
+    ///
+    /// For example, such an exporter has reached 90,000, restarts, and then sends 90,012. Counting that from
+    /// zero would report a burst of 90,012 events.
     fn continues_old_total(
         &self,
         sender: SenderId,
@@ -599,8 +606,8 @@ fn latest_time_of_zero(
     let start = key.start.to_millis();
     match earlier_export {
         Some(exported_at) if key.sender.is_one_process() => start.max(exported_at),
-        // Several processes share the identity. The one with the counter would have exported it within the last
-        // lookback.
+        // Several processes share the identity, so the earlier export may be another process's. But the
+        // process with this counter would have exported it within one lookback, so it was zero before that.
         Some(_) => start.max(closing.start().minus(closing.lookback)),
         None => start,
     }

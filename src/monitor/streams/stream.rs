@@ -39,12 +39,16 @@ impl StreamWindow<'_> {
     }
 }
 
+/// The value and timing of one series from one sender. It is *live* while that value is valid: until an end
+/// marker, or until one lookback (the setting `longest_hold`) has passed without a sample.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     /// The times of the first and the newest sample, which are zero until there is one.
     pub(super) first: UnixMillis,
     pub(super) newest: UnixMillis,
+    /// The recent times between samples, from which the export interval is estimated.
     pub(super) gaps: Gaps,
+    /// Whether an end marker has followed the newest sample.
     pub(super) has_ended: bool,
     /// Whether the stream has ended only because the scrapes of its sender fail, or because its samples are too rare.
     pub(super) is_unreachable: bool,
@@ -61,6 +65,7 @@ pub(super) struct Stream {
     pub(super) value: StreamValue,
 }
 
+/// The last value of a gauge or an up-down counter (`Level`), or the state of a counter or histogram.
 #[derive(Clone, Debug)]
 pub(super) enum StreamValue {
     Level(Quantity),
@@ -236,8 +241,9 @@ impl Stream {
     /// The lookback is how long a value stays valid without a new sample. A longer gap is an outage.
     pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
         let closing = window.closing;
-        // A task that exports once more as it exits has one short gap, which is no interval. So require all
-        // recent gaps, or a stream that is a lookback old and has exported for half of one.
+        // A short task exports once, and then again as it exits. That single short gap is not an export
+        // interval. So the stream needs a full set of `RECENT_GAPS` gaps. Alternatively, it must be a
+        // lookback old, and have exported for half of that time, not counting outages.
         let outages = self.gaps.iter().filter(|gap| *gap > closing.lookback).fold(Millis::ZERO, Millis::plus);
         let exporting_time = self.newest.since(self.first.plus(outages));
         let has_lasted = self.first <= closing.oldest_live() && exporting_time.times(2) >= closing.lookback;

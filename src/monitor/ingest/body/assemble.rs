@@ -39,6 +39,7 @@ pub(crate) const DEFAULT_SERVICE_NAME: &str = "unknown_service";
 /// The OTLP data point flag that marks the end of a series.
 pub(crate) const NO_RECORDED_VALUE_FLAG: u64 = 1;
 
+/// The value of an attribute, as a decoder has read it from a request.
 #[derive(Clone, Debug)]
 pub(crate) enum DecodedAttribute<'a> {
     Text(&'a str),
@@ -90,6 +91,7 @@ pub(crate) struct Histogram {
     pub(crate) buckets: Result<Buckets, BucketsError>,
 }
 
+/// One quantile of a summary metric, such as 0.99 for p99, with its value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Quantile {
     pub(crate) quantile: f64,

@@ -41,6 +41,7 @@ const LARGE_BODY_WORKERS: usize = 1;
 /// to decode.
 pub(crate) const MAX_QUEUED_LARGE_BODIES: usize = 8;
 
+/// The reason why a body was not decoded into a batch.
 #[derive(Debug)]
 pub enum DecodeFailure {
     /// The decoding queue is full.
@@ -78,6 +79,8 @@ pub struct DecoderPool {
     types: MetricTypes,
 }
 
+/// A bounded queue for decoding. `permits` limits each tenant's bodies in it, and `workers` those that are
+/// decoded at once.
 #[derive(Clone, Debug)]
 struct DecodeQueue {
     permits: PermitPool,

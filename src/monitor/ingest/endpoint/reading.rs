@@ -97,6 +97,7 @@ async fn next_data(body: &mut Body) -> Result<Option<Bytes>, BodyReadError> {
     Ok(None)
 }
 
+/// A partly read body, with the permits for its memory. Without a `budget`, only its size is limited.
 struct BodyBuffer<'a> {
     bytes: Vec<u8>,
     permits: Option<QuotaPermit>,

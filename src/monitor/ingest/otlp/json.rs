@@ -64,6 +64,7 @@ pub(super) fn strip_bom(body: &[u8]) -> &[u8] {
     body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)
 }
 
+/// A JSON list that may be absent or `null`.
 type NullableList<T> = Option<Vec<T>>;
 
 #[derive(Debug, Default, Deserialize)]
@@ -116,6 +117,7 @@ struct JsonMetric {
     unknown_points: u64,
 }
 
+/// The points of a metric of any kind, with the settings that apply to all of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct JsonMetricData {
@@ -124,6 +126,7 @@ struct JsonMetricData {
     is_monotonic: Option<bool>,
 }
 
+/// A point of any metric kind. Each kind uses only some of the fields.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct DataPoint {

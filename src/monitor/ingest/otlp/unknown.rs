@@ -174,6 +174,8 @@ enum FieldPathStep {
     Index(usize),
 }
 
+/// A search in progress for an unknown field. `path` leads from the top of the request to the current
+/// message.
 #[derive(Default)]
 struct UnknownFieldSearch {
     path: Vec<FieldPathStep>,

@@ -46,6 +46,7 @@ pub enum CloseError {
     Ended,
 }
 
+/// A queued request to close a window, whose result the monitor task will send to `reply`.
 #[derive(Debug)]
 pub struct PendingClose {
     window: WindowIndex,

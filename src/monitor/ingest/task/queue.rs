@@ -24,12 +24,17 @@ pub(super) const MAX_QUEUED_CLOSE_REQUESTS: usize = 64;
 /// The number of bytes of queued memory that one permit represents.
 pub(super) const BYTES_PER_PERMIT: usize = 1_024;
 
+/// A message for the monitor task.
 #[derive(Debug)]
 pub(super) enum MonitorRequest {
     Ingest {
         batch: Box<Batch>,
+        /// The sources that the request's token permits. Without a token, this is the batch's only source if
+        /// a policy names it.
         client: Option<AllowedSources>,
+        /// The permits for the batch's queue slot and memory. They are released once it is processed.
         held: [QuotaPermit; 2],
+        /// The request as it arrived, for the telemetry log.
         logged: Option<Box<(LoggedRequest, Bytes)>>,
         reply: oneshot::Sender<IngestOutcome>,
     },

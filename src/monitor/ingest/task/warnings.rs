@@ -10,6 +10,7 @@ pub(super) const LOG_TARGET: &str = "quorate::monitor::task";
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
 const LOG_INTERVAL: Millis = Millis::from_secs(60);
 
+/// The rate limits for the warnings about one source.
 #[derive(Debug, Default)]
 pub(super) struct SourceLogState {
     /// The number of rejected points at the time of the last warning.

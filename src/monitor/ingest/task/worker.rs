@@ -21,6 +21,7 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 /// The interval at which an idle monitor records that the process is still running.
 const LIVENESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
+/// The state of the task that owns the monitor. Its `watch` receivers carry the settings that handles change.
 #[derive(Debug)]
 pub(crate) struct MonitorTask {
     pub(super) monitor: Monitor,

@@ -16,9 +16,10 @@ use quorate_types::{Millis, SourceId, UnixMillis};
 /// The start of each file. A release with another format changes it, and discards the files of this one.
 pub(super) const MAGIC: &[u8] = b"quorate telemetry log 1\n";
 
+/// One input of the monitor, which occurred at the time `at`.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct Record {
-    /// It is one more than that of the previous record, unless something is missing between them.
+    /// The sequence number. A gap between the numbers of two records means that records are missing.
     pub(super) number: u64,
     pub(super) at: UnixMillis,
     /// The monitor's window length.
@@ -26,12 +27,14 @@ pub(super) struct Record {
     pub(super) event: Event,
 }
 
+/// The kind of input that a record holds.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Event {
     /// A new monitor has started.
     Started,
     Request(LoggedRequest),
-    /// The window that ends at `until` was closed for a report. It lacked samples of these sources, or of any.
+    /// The window that ends at `until` was closed for a report. `lossy_sources` may have lost samples in it.
+    /// If `is_any_lossy` is set, so may any other source.
     Closed {
         until: UnixMillis,
         lossy_sources: Vec<SourceId>,

@@ -95,6 +95,10 @@ impl Replay {
     /// Returns whether the replayed log is recent, has every record that this process logged, and reaches the
     /// replica's newest report. An older state would count events twice. `expected_next` is the number after
     /// the last record that this process logged, or zero if it has logged none.
+    ///
+    /// For example, the log ends at 12:00:00, but the replica has already reported until 12:00:30. The
+    /// replayed monitor would measure a counter's next increase from its total at 12:00:00, and so report the
+    /// events of those 30 s again.
     fn is_usable(&self, replayed: &Replayed, expected_next: u64) -> bool {
         // Records from too far in the future mean that the clock was set back.
         let latest = self.empty_monitor.latest_accepted_timestamp(self.started_at).plus(CLOCK_TOLERANCE);

@@ -39,6 +39,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// The unit of sizes in error messages.
 const BYTES_PER_MIB: u64 = 1 << 20;
 
+/// One file of the log. `began` is the time of its first record.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     /// The number of its first record.
@@ -47,14 +48,18 @@ struct Segment {
     bytes: u64,
 }
 
+/// The state of the thread that writes the log.
 #[derive(Debug)]
 pub(super) struct Writer {
     directory: PathBuf,
     max_bytes: u64,
+    /// The size of the bodies that wait to be written. It is shared with the senders, which limit the queue
+    /// by it.
     queued_bytes: Arc<AtomicUsize>,
     segments: VecDeque<Segment>,
     /// The file of the last segment, if this process may append to it.
     file: Option<BufWriter<File>>,
+    /// The time until which records are discarded after a failed write.
     paused_until: UnixMillis,
     /// The time of this process's first record. A downtime does not count towards the age of the files.
     running_since: Option<UnixMillis>,

@@ -13,6 +13,9 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 /// its start, and only one rate of the pair counts.
 ///
 /// `recent_times` has the time of each recent counter's last sample, including those whose value has expired.
+///
+/// For example, a worker finishes 10 jobs a second and is replaced. Its rate is carried forward until its
+/// next export is due. Together with its successor's rate, the series would show 20 jobs a second.
 pub(super) fn duplicate_rates(
     parts: &[Part<'_>],
     recent_times: &[UnixMillis],
