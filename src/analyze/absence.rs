@@ -11,8 +11,10 @@ use crate::{
 use quorate_documents::{finding::Symptom, reading::IndicatorReading};
 use quorate_types::{Millis, Quantity};
 
+/// The state of a policy that waits for a series to go silent.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct AbsenceDetector {
+    /// The allowed silence, in thousandths of the series' usual interval. 3,000 allows three intervals.
     after_milli_intervals: u32,
     /// Set while the series is reported as absent. It stays active through a window in which
     /// it is unknown whether the series had samples (ANA-W5).

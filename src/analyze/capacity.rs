@@ -351,8 +351,8 @@ impl CapacityDetector {
             self.state.rate = Some(new);
             return;
         };
-        // Long jobs are smoothed over the rest of their duration, so that a single one is not read as a
-        // steady rate.
+        // Smooth over at least the time for which a job still runs. Otherwise one job of an hour that arrives
+        // in a 10 s window would look like a steady rate that needs hundreds of slots.
         let job_duration_ms = self.job_duration(MEDIAN).unwrap_or(0) / MICROS_PER_MILLI;
         let remaining_job_ms = job_duration_ms - elapsed_ms;
         let smooth_ms = i128::from(self.smooth.as_millis()).max(remaining_job_ms);

@@ -27,6 +27,7 @@ pub(crate) struct BalanceSettings {
     pub(crate) over: Millis,
 }
 
+/// The recent flows and stock levels of a policy that checks their balance.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ConservationDetector {
     settings: BalanceSettings,
@@ -106,6 +107,9 @@ impl ConservationDetector {
 
     /// Returns a symptom if, over the checked period, inflow minus outflow differs from the change in the
     /// stock (such as a backlog) by more than the tolerance (ANA-B5).
+    ///
+    /// For example, 100 jobs entered a queue and 70 left it, but its length grew by only 10. The shortfall is
+    /// 20.
     fn check_balance(&mut self, moment: WindowContext) -> Option<DetectedSymptom> {
         // The first window supplies only the starting stock, which already includes that window's flows.
         let (first, rest) = self.windows.split_first()?;

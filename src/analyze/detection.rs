@@ -415,8 +415,9 @@ impl AnomalyDetector {
         measured: UnixMillis,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
-        // `measured` can move back in time, when a counter falls silent and the second series is older. So
-        // from rules 4 on, a finding about events passes its hold time only once.
+        // `measured` can move back in time: when a counter falls silent, the time of the second series is
+        // used, which may be older. A reported finding would then drop below its hold time and vanish. So
+        // from rules 4 on, a finding about events stays once it has been reported (`raised`).
         let stays_raised = moment.rules.learns_from_quiet_periods() && self.counts_events();
         let anomaly = self.current.as_mut()?;
         let is_past_hold =
@@ -490,6 +491,9 @@ fn run_detector(
 /// All three must be anomalous, and no completely normal value may lie between them. Each result gives the
 /// distance to the nearest normal value, so two neighbouring values must be closer together than the sum of
 /// their distances.
+///
+/// For example, a series is usually near 50, and the three values are 0, 0 and 100. Each is anomalous, but
+/// the true value may be 50.
 fn is_entire_interval_anomalous(choices: [DetectorTestPoint; 3], found: [Option<Explanation>; 3]) -> bool {
     /// A safety factor against floating-point rounding. If a normal value lies between two anomalous values,
     /// their distances to it add up to exactly the gap between them. Rounding must not make that gap look

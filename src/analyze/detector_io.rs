@@ -34,12 +34,15 @@ pub(crate) struct BrakeChange {
     pub(crate) waits: (Quantity, Quantity),
 }
 
+/// Everything that one policy's detector may read about a closed window.
 #[derive(Clone, Copy)]
 pub(crate) struct DetectorInput<'a> {
+    /// The reading of the policy's main series.
     pub(crate) own: IndicatorReading,
     /// The readings that the detector needs besides that of the policy's main series. Empty if the window
     /// lacks them.
     pub(crate) extra: &'a [IndicatorReading],
+    /// The merged statistics of each single series, for a detector that adds them up itself.
     pub(crate) merged: &'a MergedWindowSeries,
     /// The values of the policy's series in each replica's report. Set only if the reports differ and the
     /// policy compares several series.
@@ -48,6 +51,7 @@ pub(crate) struct DetectorInput<'a> {
     pub(crate) findings: &'a BTreeMap<String, Finding>,
     /// The policies whose condition could not be decided in this window.
     pub(crate) undecided: &'a BTreeSet<String>,
+    /// Returns the last known state of a target.
     pub(crate) targets: TargetStates<'a>,
     /// How the last goal that has run on this window wants to change its brake.
     pub(crate) brake: Option<BrakeChange>,
@@ -67,6 +71,9 @@ impl DetectorInput<'_> {
     /// Returns whether the predicate `holds` is true for so many replicas' reports that at least one of them
     /// must be honest (ANA-X6). For a series with new samples, the predicate receives the value in that
     /// report. For any other series, it receives the value merged from all reports.
+    ///
+    /// Each series is merged separately. So the merged values may combine one replica's `errors` with
+    /// another's `requests`, into a ratio that no honest replica has measured.
     pub(crate) fn matches_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         // Without separate values, the reports agree or there is only one series, so no mixture is possible.
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
@@ -140,9 +147,11 @@ impl WindowContext {
     }
 }
 
+/// A detector's result for one window. The analyzer adds the policy and the window to make it a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct DetectedSymptom {
     pub(crate) symptom: Symptom,
+    /// When the symptom began.
     pub(crate) since: UnixMillis,
     pub(crate) observed: Option<Interval>,
     /// The threshold or expected value that the observation was compared with.

@@ -15,6 +15,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
+/// The state of a policy whose condition is an expression. It must hold for the time `hold` before it is
+/// reported.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ExpressionDetector {
     /// The name of the policy, by which the expression can refer to its own finding.
@@ -138,10 +140,15 @@ impl ExpressionDetector {
         })
     }
 
-    /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration
-    /// (ANA-X3). This is normally the end of the current window. If one of the series was last measured when
-    /// the symptom started, it is that start time instead, because that single measurement may have caused
-    /// the symptom. Under rules 4, it is never later than the newest measurement.
+    /// Returns the event time up to which the symptom counts as observed, for measuring its hold time
+    /// (ANA-X3).
+    ///
+    /// One measurement must not complete a hold time by itself. For example, a gauge is exported once a
+    /// minute, and its value is held in between. A single spike would then seem to last for a hold time of
+    /// 30 s. So while any series still has the value that started the symptom, this returns the symptom's
+    /// start.
+    ///
+    /// Otherwise it returns the time of the newest measurement, or before rules 4 the end of the window.
     fn observation_end_time(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
         let measured_times = readings.iter().map(|reading| moment.last_measured_at(*reading));
         if let Some(active) = self.active {

@@ -14,6 +14,9 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity};
 
+/// The state of a policy with a threshold. For example, with `enter` at 100 and `leave` at 80, the symptom
+/// starts at 100 or more, and lasts until the value is back at 80. It is reported once it has lasted for
+/// `hold`.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ThresholdDetector {
     side: ThresholdSide,

@@ -105,6 +105,8 @@ impl ConditionDetector {
     ///
     /// Only thresholds and expressions inherit a symptom. They have hysteresis, so a new detector would miss a
     /// symptom that is too weak to start but too strong to end.
+    ///
+    /// For example, a symptom starts at 100 and ends at 80, and the value is now 90.
     pub(super) fn inherit_reported_symptom(&mut self, old: &Self, old_window: Millis, new_window: Millis) {
         let reported = old.active_symptom().filter(|symptom| symptom.is_past_hold);
         let inherited = reported.map(|symptom| symptom.with_window_length(old_window, new_window));

@@ -54,6 +54,7 @@ impl fmt::Display for Contradiction {
     }
 }
 
+/// The sums of a goal's series over one period, which are checked against each other when it ends.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Totals {
     since: f64,
@@ -81,17 +82,23 @@ struct UncountedJobs {
     capacity: f64,
 }
 
+/// The checks that a goal's series agree with each other.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Audit {
+    /// The jobs that must have arrived while the counter of arrivals did not rise.
     without_arrivals: UncountedJobs,
+    /// The jobs that have finished while the counter of work did not rise.
     without_work: UncountedJobs,
+    /// The backlog in the previous window.
     backlog: f64,
     /// The backlog at the last count of arrivals, if that was zero. The gauge may show counted jobs one sample later.
     backlog_without_arrivals: Option<f64>,
     /// Whether the backlog has grown since the arrivals last rose.
     has_backlog_grown: bool,
-    /// The time at which jobs last finished, while another counter misses jobs.
+    /// When a counter last seemed to have stopped while jobs were finishing. The pool does not shrink
+    /// meanwhile.
     doubted_at: Option<f64>,
+    /// The open period, or `None` before its first samples.
     totals: Option<Totals>,
     /// The results of the last two periods, newest first.
     results: [Option<Contradiction>; 2],
@@ -137,8 +144,9 @@ impl Audit {
 
         // `doubted_at` is renewed only while jobs keep finishing, so that an idle pool can shrink again.
         if samples.finished.is_some() {
-            // Running jobs were counted earlier, so only more uncounted jobs than the pool can run are
-            // suspicious. Work that is derived from the running jobs has no counter that could stop.
+            // A finishing job may have been counted long ago, when it arrived. So a counter is suspect only
+            // once it lacks more jobs than the pool can run at once. Work that is derived from the gauge of
+            // running jobs has no counter that could stop.
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
             let has_missed_jobs =
                 lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();

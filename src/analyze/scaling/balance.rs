@@ -34,6 +34,8 @@ struct OpenPeriod {
     is_partial: bool,
 }
 
+/// The state for deriving arrivals and work from the gauges of waiting and running jobs. For example, if 10
+/// jobs finished while the two gauges together rose by 4, then 14 arrived.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Balance {
     /// The gauges at the start of `period`.
@@ -43,6 +45,7 @@ pub(super) struct Balance {
     uncounted: f64,
     /// The work that has not been returned yet, because no count of finished jobs belongs to it.
     work: f64,
+    /// Whether the results of the last period were only lower bounds.
     was_partial: bool,
     /// Whether samples are missing before `period`, so that its count may cover them too.
     follows_gap: bool,
@@ -80,6 +83,9 @@ impl Balance {
     /// Returns the readings of work and completions, which are fresh only once both counters have had a
     /// sample. The two may come from different exporters, so the increases of each are summed until the other
     /// one arrives.
+    ///
+    /// The job duration is work divided by completions. If work were exported every 10 s and completions
+    /// every 60 s, the two increases of one window would make jobs seem six times too short.
     fn pair_work_with_completions(&mut self, readings: [IndicatorReading; 2]) -> [IndicatorReading; 2] {
         // A counter without a value has nothing to pair, so the pending increases are dropped.
         let [Some(work), Some(jobs)] = readings.map(|reading| reading.value()) else {

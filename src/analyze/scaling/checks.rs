@@ -23,12 +23,16 @@ const SKEWED_WINDOWS: u8 = 2;
 /// The factor by which an estimate of the running jobs may exceed the arrival rate times the job duration.
 const RUNNING_MARGIN: f64 = 2.0;
 
+/// The state that a goal has in addition from rules 4 on.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Checks {
     /// What each of the policy's readings counts.
     pub(super) series: Vec<JobSeries>,
+    /// Derives the series that the engine does not export.
     pub(super) balance: Balance,
+    /// Detects that jobs finish more slowly than forecast, or not at all.
     pub(super) progress: Progress,
+    /// Detects series that contradict each other.
     pub(super) audit: Audit,
     /// The time of the last estimate of the running jobs, the backlog then, and the estimate.
     estimated: Option<(f64, f64, f64)>,
@@ -40,6 +44,7 @@ pub(super) struct Checks {
     pub(super) lacks_completions: bool,
     /// The time since which the oldest job has always waited too long.
     late_since: Option<f64>,
+    /// Whether jobs still wait too long, although the pool has had the time to catch up.
     pub(super) keeps_missing: bool,
 }
 

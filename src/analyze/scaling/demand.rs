@@ -82,6 +82,8 @@ impl MeanDuration {
     }
 }
 
+/// What a goal has measured about its load: how fast jobs arrive, and how long they take. Times are in the
+/// model's seconds, which are real ones unless windows are shorter than 10 s.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Demand {
     /// The end of the last window with arrival samples. `None` if samples may have been lost since.
@@ -90,14 +92,17 @@ pub(super) struct Demand {
     pub(super) interval: f64,
     /// The total time over which arrivals were measured.
     pub(super) measured: f64,
-    /// The arrivals per second.
+    /// The arrivals per second, averaged over about five allowed waits. It shows the lasting load.
     pub(super) slow_rate: f64,
+    /// The arrivals per second, averaged over about 0.6 allowed waits. It follows a burst quickly.
     pub(super) fast_rate: f64,
     /// The variance of the number of arrivals in one second.
     pub(super) variance: f64,
     /// The recent arrivals, oldest first.
     pub(super) cohorts: VecDeque<Cohort>,
+    /// The number of waiting jobs.
     pub(super) backlog: f64,
+    /// The number of running jobs, from a gauge or else estimated.
     pub(super) running: f64,
     /// The duration of the jobs since the brake last changed.
     mean_duration: MeanDuration,
@@ -138,12 +143,16 @@ impl Demand {
     /// Returns the duration of a job with the brake as it is now, as a fraction of that at full quality.
     ///
     /// The brake is a switch that makes jobs cheaper. The fraction is 1 while it is off or unmeasured.
+    ///
+    /// For example, it is 0.25 if a job takes 8 s at full quality and 2 s with the brake on.
     pub(super) fn cost_share(&self) -> f64 {
         if !self.is_braked {
             return 1.0;
         }
         match self.braked_share {
-            // A wrong fraction could keep the brake on forever, and only a release can correct it.
+            // A fraction that is too small overstates what jobs would cost at full quality, so the brake
+            // might never be released. It can be measured again only after a release, so an old one is
+            // raised.
             Some((share, age)) if age > SHARE_LIFETIME => share.max(DOUBTED_SHARE),
             Some((share, _)) => share,
             None => 1.0,

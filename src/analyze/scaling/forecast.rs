@@ -169,6 +169,9 @@ impl Forecast<'_> {
     /// Returns the number of workers needed to start `jobs` jobs in the next `within` seconds. A busy worker
     /// starts a job whenever it finishes one. Any other worker also starts one as soon as it is ready, which
     /// counts as one more job duration.
+    ///
+    /// For example, a job takes 10 s, and `within` is 30 s. A busy worker with one slot starts 3 jobs in that
+    /// time, and an idle one starts 4.
     fn workers_to_start(&self, jobs: f64, within: f64) -> f64 {
         let Setting { now, startup, concurrency, pool, .. } = self.setting;
         let duration = self.demand.duration();
@@ -204,6 +207,9 @@ impl Forecast<'_> {
 
     /// Returns the size that covers the jobs which cannot wait for new workers, and spare workers for
     /// them (ANA-G4).
+    ///
+    /// For example, jobs may wait for 15 s, but new workers help only after 60 s. Three quarters of the load
+    /// must then have workers in advance.
     fn size_with_spare_workers(&self) -> f64 {
         let Setting { wait, is_braked, .. } = self.setting;
         let demand = self.demand;

@@ -80,9 +80,11 @@ pub(super) struct Bottleneck {
 enum Check {
     #[default]
     None,
+    /// One comparison showed no gain. The pool may not grow until a second one decides.
     Pause(Suspicion),
+    /// The pool runs at half its size, to show whether the other half had helped.
     Trial(Trial),
-    /// A trial did not show a bottleneck. A shared resource may have been slow just then, so one more may start at this time.
+    /// A trial found no bottleneck, but a shared resource may have been slow. Another may start at this time.
     Cooldown(f64),
 }
 
@@ -121,11 +123,17 @@ impl Judgement {
     }
 }
 
+/// Decides whether added workers raised the throughput, and limits the pool if they did not.
+///
+/// For example, 10 workers finish 100 jobs a minute, and 20 finish no more, because they share a slow
+/// database. That is a *bottleneck*, and the pool is limited to 10. A later *probe* raises the limit, to test
+/// whether the bottleneck has gone.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ScaleUpEvaluator {
     /// The throughput gained per added worker in the last evaluated scale-up, in jobs per second.
     pub(super) gain: Option<f64>,
     pub(super) bottleneck: Option<Bottleneck>,
+    /// The confirmation in progress of a suspected bottleneck, if any.
     check: Check,
     /// The measurement that a larger pool is compared with.
     reference: Option<Period>,
@@ -133,7 +141,7 @@ pub(super) struct ScaleUpEvaluator {
     pub(super) larger_since: Option<f64>,
     /// The last measurements while the pool had the workers that its load needed.
     calm: Option<Period>,
-    /// Whether the pool had them when its size was last decided.
+    /// Whether the pool had the workers that its load needed when its size was last decided.
     was_enough: bool,
     /// How often the time to wait for workers has doubled.
     doublings: u8,
@@ -428,7 +436,8 @@ impl ScaleUpEvaluator {
         // Nearly all slots are in use: too few are idle to count as growth.
         let are_all_workers_busy = JUDGED_GROWTH * period.busy() > pool.size * concurrency;
         if are_all_workers_busy {
-            // The reference must already have included the added workers.
+            // All workers are busy, and yet no more than in the reference. So the reference already included
+            // the added workers, and cannot show whether they helped.
             self.start_over();
             return None;
         }
@@ -604,7 +613,8 @@ impl ScaleUpEvaluator {
         let remeasured_at =
             drained_at + (REMEASURE_MARGIN * period.seconds_to_measure(limit)).min(patience(startup));
         let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
-        // Keep the first measurement with too many workers, to check later whether the limit cost throughput.
+        // Keep the measurement at the larger size, so that `review_bottleneck` can lift the limit if it costs
+        // throughput. A failed probe needs no such check, because it confirms an earlier bottleneck.
         let was_crowded = have_started && self.bottleneck.is_none();
         self.bottleneck = Some(Bottleneck {
             best: limit,
@@ -617,7 +627,9 @@ impl ScaleUpEvaluator {
             failures,
             successes: 0,
         });
-        // The earlier measurement can stand for the new limit only if that is close to the earlier size.
+        // The next probe needs a reference at the new limit. The limit is the earlier size scaled by the rise
+        // in throughput. If that rise is small, the earlier measurement can serve. Otherwise a new one is
+        // needed.
         let is_comparable = throughput_ratio(before, period) < JUDGED_GROWTH;
         self.reference = is_comparable.then_some(Period { workers: limit, ..before });
         Verdict::DidNotHelp
@@ -659,7 +671,7 @@ impl ScaleUpEvaluator {
                 && current_reference.deviation(crowded, SAME_THROUGHPUT) >= NOISE
         };
         if bottleneck.crowded.is_some_and(had_extra_workers_helped) {
-            // The throughput fell with the limit, so the jobs had become longer for another reason.
+            // The larger pool finished clearly more jobs, so longer jobs had only looked like a bottleneck.
             self.bottleneck = None;
             self.calm = None;
         } else if deviation >= RISE_SIGNIFICANCE {

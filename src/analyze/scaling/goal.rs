@@ -27,19 +27,22 @@ const MIN_RUNNING_JOBS: f64 = 0.5;
 /// The load, in workers, below which a pool counts as unused.
 const NEGLIGIBLE_LOAD: f64 = 1e-6;
 
+/// A goal's decision for one window.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Decision {
     pub(super) size: f64,
+    /// Whether the brake, a switch that makes jobs cheaper, should be on.
     pub(super) brakes: bool,
     /// The wait that jobs can expect at full quality with the workers that are ready.
     pub(super) expected_wait: f64,
 }
 
+/// The state of a goal: the measured load, and the sizes that it has recently needed.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct GoalController {
     pub(super) demand: Demand,
-    /// The times and values of the recent sizes that would have been enough, without those that a later and
-    /// larger one makes irrelevant.
+    /// The recent sizes that would have been enough, each after its time. The oldest entry is the largest,
+    /// because a new size removes all entries that are not larger.
     sufficient: VecDeque<(f64, f64)>,
 }
 
@@ -167,7 +170,9 @@ fn size_to_keep(forecast: Forecast<'_>, min_backlog: f64, max_backlog: Option<f6
     let uses_rules_4 = setting.pace.is_some();
     let do_jobs_fail_to_start = min_backlog > 0.0 && demand.running < MIN_RUNNING_JOBS;
     if uses_rules_4 && do_jobs_fail_to_start {
-        // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
+        // Jobs wait, but almost none run. The forecast assumes that idle workers start them at once, and
+        // would conclude that fewer workers suffice. That is not happening, so keep a slot for each job, up
+        // to the current size.
         sufficient = sufficient.max(workers_for_all_jobs(forecast).min(size));
     }
     if max_backlog.is_none() || is_load_unmeasured(forecast) {

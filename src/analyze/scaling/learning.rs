@@ -73,6 +73,7 @@ impl Growth {
     }
 }
 
+/// What was measured about a pool's workers: their start-up time, their concurrency and their throughput.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Learner {
     /// The start-up time in seconds, and the number of times it was measured.
@@ -83,7 +84,9 @@ pub(super) struct Learner {
     pub(super) judge: ScaleUpEvaluator,
     /// The end of the last window with finished jobs, and the backlog and the ready workers then.
     sampled: Option<(f64, f64, f64)>,
+    /// The measurement of the throughput that is in progress.
     period: Period,
+    /// The measurement of the start-up time that is in progress, after the pool has grown.
     growth: Option<Growth>,
 }
 
@@ -272,6 +275,9 @@ impl Learner {
     ///
     /// `last` is the period since the previous samples. `has_running_work` means that its work includes that
     /// of unfinished jobs.
+    ///
+    /// For example, 10 workers were added 60 s ago, and the pool has since done 200 worker-seconds more than
+    /// the earlier workers could. So the new ones have worked for 20 s, and took 40 s to start.
     fn measure_startup(&mut self, now: f64, last: Period, has_running_work: bool, assumed: Assumed) {
         let concurrency = self.concurrency(assumed);
         let Some(growth) = &mut self.growth else { return };

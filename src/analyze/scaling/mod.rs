@@ -60,43 +60,63 @@ const BLIND_GROWTH: f64 = 4.0;
 /// The largest recommendation. It stands for "no upper bound".
 const MAX_WORKERS: f64 = 1e6;
 
+/// The detector of a policy that sizes a pool. It learns about two separate things: the load, in `model`, and
+/// the pool's workers, in `state`.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Scaler {
+    /// The pool that the policy sizes.
     target: TargetId,
     model: Model,
     state: ScalerState,
 }
 
+/// The method that computes the size which the load needs, with its settings and what it has learned about
+/// the load.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 enum Model {
+    /// A capacity model, which computes the size from the arrival rate, the job duration and the backlog.
     Capacity {
         detector: CapacityDetector,
+        /// The policy's `lead`, which serves as the workers' start-up time until that is measured.
         startup: Millis,
     },
-    /// A goal under rules 3.
+    /// A goal under rules 3. It picks a size at which jobs start within an allowed wait.
     Goal(GoalModel),
+    /// A goal from rules 4 on. It also derives missing series, and checks its series and its forecast.
     CheckedGoal(GoalModel, Box<Checks>),
 }
 
+/// The settings of a goal, and the controller that pursues it.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct GoalModel {
+    /// What was measured about the load, and the sizes that it recently needed.
     controller: GoalController,
+    /// How long a job may wait before it starts.
     wait: Millis,
+    /// How long a new worker is assumed to take until it runs jobs. A measurement replaces it.
     startup: Millis,
+    /// How many jobs a worker is assumed to run at once. A measurement replaces it.
     concurrency: u32,
+    /// A switch that makes jobs cheaper under overload, if the goal has one.
     brake: Option<Brake>,
 }
 
+/// What a scaler has observed about its pool. It does not apply to any other target.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct ScalerState {
+    /// The pool's size and recent changes, or `None` before the first window in which its size is known.
     pool: Option<Pool>,
+    /// What the workers have achieved, and the size beyond which more of them did not help.
     learner: Learner,
+    /// Whether the goal's brake was on in the newest window.
     is_braked: bool,
+    /// The last recommendation. A goal repeats it in windows without a new sample of the backlog.
     newest: Option<Recommendation>,
     /// Whether added workers raised the throughput. It is `None` unless the newest window gave a verdict.
     verdict: Option<bool>,
 }
 
+/// The size that the load needs, as computed at the time `at`, before any limit is applied.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Recommendation {
     at: UnixMillis,
@@ -105,6 +125,7 @@ struct Recommendation {
     unlimited: Option<Quantity>,
     /// Whether a goal wanted the size to stay as it was.
     keeps_size: bool,
+    /// How a goal wants to change its brake, or `None` if it should stay as it is.
     brake: Option<BrakeChange>,
 }
 
@@ -164,9 +185,14 @@ impl Scaler {
         self.state.newest.take_if(|newest| newest.unlimited.is_some());
     }
 
-    /// Takes over the state of a scaler that reads the same series (ANA-W7). A new target or a new assumption
-    /// about the workers discards what was learned about them.
+    /// Takes over what `other` has learned, so that editing a policy does not restart its learning (ANA-W7).
+    /// `self` is the new scaler of the edited policy, and keeps its own settings. The caller has checked that
+    /// both read the same series.
+    ///
+    /// For example, an operator lowers a goal's `wait` from 60 s to 30 s. The arrival rate, the job duration
+    /// and the workers' start-up time are the same as before, so all of them are kept.
     pub(crate) fn copy_state_from(&mut self, other: &Self) {
+        // What was learned about the load comes from the series, so it stays valid under new settings.
         match (&mut self.model, &other.model) {
             (Model::Capacity { detector, .. }, Model::Capacity { detector: old, .. }) => {
                 detector.copy_state_from(old);
@@ -177,17 +203,23 @@ impl Scaler {
             ) => {
                 goal.controller.clone_from(&old.controller);
             }
+            // A capacity model and a goal store the load in different forms, so a change between the two
+            // learns it again.
             (Model::Capacity { .. } | Model::Goal(_) | Model::CheckedGoal(..), _) => {}
         }
-        // The checks' state is valid only if each series still counts the same thing.
+        // The same series may now have other roles, such as `running` in place of `work`. The checks' state
+        // is valid only if each role is unchanged.
         if let (Model::CheckedGoal(_, checks), Some(old)) = (&mut self.model, other.model.checks())
             && checks.series == old.series
         {
             (**checks).clone_from(old);
         }
+        // What was learned about the workers applies only to the same pool.
         if self.target == other.target {
             // The last recommendation is dropped, because it came from the old settings.
             self.state = ScalerState { newest: None, ..other.state.clone() };
+            // Measurements override the configured start-up time and concurrency. Discard them if those
+            // settings have changed, or the edit would have no effect (ANA-L6).
             if self.model.assumptions() != other.model.assumptions() {
                 self.relearn();
             }
@@ -339,7 +371,8 @@ impl Scaler {
     fn update_size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
         let learner = &mut self.state.learner;
         let pool = self.state.pool.as_ref()?;
-        // Series that may be wrong must not be the reason for a new limit. One from before them still applies.
+        // A counter that has stopped looks like workers that do not help. So series in doubt must not lead to
+        // a new limit. A bottleneck that was found earlier still applies.
         if learner.judge.bottleneck.is_none()
             && self.model.checks().is_some_and(|checks| checks.audit.has_doubts(now))
         {
@@ -572,7 +605,8 @@ fn have_first_jobs_ended(arrivals: IndicatorReading, completions: IndicatorReadi
     // A lower bound gives no duration, but it shows that some jobs have finished.
     let have_jobs_finished =
         completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
-    // The last backlog value is held for a while after its engine stops, and then shows no running jobs.
+    // The backlog gauge keeps its last value for a while after its engine stops. So only the silence of both
+    // counters shows that the engine has stopped.
     let has_engine_stopped = [arrivals, completions]
         .iter()
         .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));

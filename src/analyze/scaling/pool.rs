@@ -18,15 +18,18 @@ pub(super) struct Increase {
     pub(super) workers: f64,
 }
 
+/// A pool's size as a scaler has observed it. Times are in the model's seconds.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Pool {
     /// The number of workers that the target's agent has reported, including those that are still starting.
     pub(super) size: f64,
     /// The increases whose workers are probably still starting, oldest first.
     pub(super) starting: Vec<Increase>,
+    /// The estimated time of the last change of the size.
     pub(super) changed_at: f64,
     /// The number of changes, with older ones weighted less.
     pub(super) recent_changes: f64,
+    /// When the size was last observed.
     seen_at: f64,
 }
 
@@ -44,8 +47,9 @@ impl Pool {
         // Workers count as ready once the start-up time has passed.
         self.starting.retain(|increase| increase.at + startup > now);
         if change != 0.0 {
-            // The exact time is unknown. Assume one plan delay after the previous window, but no earlier than
-            // one plan delay before now.
+            // The change happened between the previous observation and now. Usually a plan from the previous
+            // window made it, one `PLAN_DELAY` later. After a longer time without observations, assume that
+            // it was recent, so that new workers do not count as ready too early.
             self.changed_at = now.min(self.seen_at + PLAN_DELAY).max(now - PLAN_DELAY);
             self.recent_changes += 1.0;
         }

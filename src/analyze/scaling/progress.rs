@@ -39,6 +39,8 @@ struct CountedPeriod {
     finished: f64,
 }
 
+/// Tracks whether jobs finish as fast as their mean duration predicts. For example, 10 running jobs of 20 s
+/// each should give 5 completions in 10 s. If none comes, the pool counts as stalled.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Progress {
     /// The time of the last count, and the number of running jobs then.
@@ -51,6 +53,7 @@ pub(super) struct Progress {
     expected_duration: Option<f64>,
     /// The last time at which jobs were overdue, and the number of jobs that are waiting or running since then.
     unfinished: Option<(f64, f64)>,
+    /// For how many seconds jobs have been waiting without a break.
     backlog_age: f64,
     /// Whether an export of finished jobs has gone missing since the last count.
     pub(super) lacks_export: bool,
@@ -103,6 +106,9 @@ impl Progress {
 
     /// Records a sample of the backlog while the counter of finished jobs is silent. Jobs that must have left
     /// the pool count as finished, so that lost exports do not look like a stall.
+    ///
+    /// Silence can mean that no job finishes, or that the counter's exports are lost. For example, 100 jobs
+    /// have just arrived at a pool with 10 slots, and only 20 wait. So at least 70 have left the pool.
     pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand, slots: f64) {
         // In a real stall, all arrivals are still waiting or in one of the `slots`. Any more have departed.
         let max_jobs_in_pool = demand.backlog + slots;

@@ -24,6 +24,7 @@ pub(super) struct Suspicion {
     pub(super) expires_at: f64,
 }
 
+/// A test of a suspected bottleneck, during which the pool is limited to half of its size.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Trial {
     pub(super) suspicion: Suspicion,

@@ -67,6 +67,7 @@ const MIN_DIVISOR: f64 = 1e-12;
 /// The fall, as a fraction of the forecast, that is always a jump in an outage (AUTO-8).
 const OUTAGE_THRESHOLD_FRACTION: f64 = 0.8;
 
+/// The default detector, which combines the outlier detector with one for sudden changes.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct AutoDetector {
     outlier: Outlier,
@@ -108,6 +109,7 @@ impl AutoDetector {
     }
 }
 
+/// Detects *jumps*: values that are far from a forecast based on the previous value.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct JumpDetector {
     previous: Option<(UnixMillis, f64)>,
@@ -115,12 +117,14 @@ struct JumpDetector {
     interval: Millis,
     trend: f64,
     samples: u64,
+    /// The moving average of the forecast's error.
     mean_error: f64,
     /// The largest error of each recent block, indexed by the block's number modulo [`BLOCKS`].
     peaks: [f64; BLOCKS],
     block_peak: f64,
     /// The recent share of samples that were far below the series' level.
     outage_share: f64,
+    /// The size of the large errors that recur in this series (AUTO-2). A jump must be a multiple of it.
     scale: f64,
     /// The last jump, until the series has recovered from it.
     jump: Option<Jump>,
@@ -128,19 +132,23 @@ struct JumpDetector {
     steps: VecDeque<Step>,
 }
 
+/// A sudden change that is being followed, to see whether it lasts or is undone.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Jump {
+    /// The forecast for the jump's first sample, which is the series' old level.
     expected: f64,
     since: UnixMillis,
     samples: u32,
     /// The size of the jump, and how much of it later errors of the forecast have not undone.
     size: f64,
     remaining: f64,
+    /// Whether similar steps began at this time on earlier days, so that the jump is not reported.
     is_scheduled: bool,
-    /// The step that the jump is if it lasts, until it has.
+    /// The step to remember if the jump lasts long enough. It is `None` once that has happened.
     step: Option<Step>,
 }
 
+/// A jump that lasted. One that recurs at the same time each day, such as a nightly batch, is a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Step {
     at: UnixMillis,

@@ -58,6 +58,7 @@ struct BurnWindow {
     slots: [BurnRateBucket; BUFFER_LEN],
 }
 
+/// The errors and the total events in one time slot of a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct BurnRateBucket {
     errors: f64,

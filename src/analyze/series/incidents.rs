@@ -56,6 +56,7 @@ pub struct IncidentDetector {
     usual_distance: MovingMean,
 }
 
+/// An anomalous value that is reported again if it recurs. Any value within `tolerance` of it matches.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct RememberedIncident {
     value: f64,

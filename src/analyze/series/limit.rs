@@ -144,6 +144,7 @@ impl LimitForecast {
     }
 }
 
+/// A rising line: its current value relative to the limit, and its slope per hour.
 struct RisingTrend {
     level: f64,
     slope: f64,

@@ -19,16 +19,19 @@ const INITIAL_BLOCK_SIZE: u64 = 16;
 const ACCEPT_R_SQUARED: f64 = 0.7;
 const KEEP_R_SQUARED: f64 = 0.6;
 
+/// A series' history as the `means` of blocks of `block_size` values, and the line through them if one fits.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct LinearTrend {
     block_size: u64,
     means: Vec<f64>,
+    /// The sum of the values in the block that is not complete yet.
     sum: f64,
     values_in_block: u64,
     values: u64,
     fit: Option<LineFit>,
 }
 
+/// A line, given by its value at the series' first sample and its slope per sample.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct LineFit {
     start: f64,

@@ -34,6 +34,7 @@ impl ValueMeanPair {
     }
 }
 
+/// The states that a series has been in. A pair within `resolution` of a stored one is not stored itself.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct PairHistory {
     pairs: Vec<ValueMeanPair>,

@@ -17,6 +17,8 @@ const BLOCK_SAMPLES: u32 = 40;
 /// samples.
 const PEAK_DECAY: f64 = 0.9998;
 
+/// The largest recent distances, which decay with each sample. `block_peak` is the largest in the current
+/// block.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct PeakDistances {
     largest: [f64; PEAK_COUNT],

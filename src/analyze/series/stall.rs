@@ -132,7 +132,9 @@ impl Stall {
     /// Updates the usual interval between completions from one at the time `at`, whether or not work is
     /// waiting (STALL-5).
     pub(crate) fn learn_completion(&mut self, at: UnixMillis, backlog: BacklogState) {
-        // `completed` has no counter value to store here, so it stores the last completion's time in seconds.
+        // Callers of this method pass completions, not a counter's value, so the field `completed` is free.
+        // It stores the time of the last completion instead, in seconds. A new field would change the
+        // encoding of the replicated state.
         let now = Quantity::from_nanos(i128::from(at.as_millis()) * 1_000_000);
         let interval = self.completed.replace(now).map_or(0.0, |before| now.to_f64() - before.to_f64());
         let waited = self.waiting_since.map_or(0.0, |since| duration_to_seconds(at.since(since)));
