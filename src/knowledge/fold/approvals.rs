@@ -48,6 +48,7 @@ pub struct PlanApprovals {
     state: ApprovalState,
 }
 
+/// Whether a plan still waits for approvals, has all of them, or can no longer get them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum ApprovalState {
     Awaited,

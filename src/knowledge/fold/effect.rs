@@ -125,6 +125,10 @@ impl PlanAwaitingEvaluation {
     /// Updates the baseline (the values against which a plan's effect is judged) if the symptom worsens just
     /// after the plan. Until every sender has exported again, samples still describe the time before the plan
     /// (FOLD-E13). Returns whether the window that ends at `end` lies in that period.
+    ///
+    /// For example, a queue's length is exported once a minute. A plan is made for a length of 100, and a
+    /// sample of 150 arrives 10 s later. The plan cannot have caused that rise, so its effect is judged
+    /// against 150.
     pub(super) fn catch_up_baseline(
         &mut self,
         plan: &Plan,
@@ -382,6 +386,9 @@ fn evaluate_threshold_effect(
 }
 
 /// Returns whether the symptom grew at every step before the plan, and grew more slowly after it.
+///
+/// For example, a backlog grew by 100 per window before the plan, and by 10 after it. It is still higher, but
+/// the plan has probably helped, and must not be rolled back.
 fn has_symptom_growth_slowed(
     side: ThresholdSide,
     now: IndicatorObservation,

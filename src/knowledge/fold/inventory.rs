@@ -28,6 +28,7 @@ const ROWS: &str = "";
 
 const EMPTY_LIST: &str = "the engine lists no objects at all, so no member is retired";
 
+/// The objects that agents have listed for each pattern, by the pattern's name.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
     patterns: BTreeMap<String, PatternInventory>,
@@ -35,6 +36,7 @@ pub struct Inventory {
     last_batch: UnixMillis,
 }
 
+/// The agents' lists for one pattern, and the members that it has lost.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct PatternInventory {
     /// The newest list of each bound key.
@@ -61,9 +63,12 @@ pub struct AgentList {
     missing: BTreeMap<TargetId, UnixMillis>,
 }
 
+/// What is kept of a removed target, so that leaving and returning does not reset its cooldowns or limits.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 struct RetiredMember {
+    /// When the target was removed.
     at: UnixMillis,
+    /// The state in which it first joined. A pool's limits derive from that size.
     first_state: DesiredState,
     history: RecentHistory,
 }
@@ -324,9 +329,11 @@ impl PatternInventory {
         }
     }
 
-    /// Returns the target that an engine's object would become as a member of the pattern. A pool's limits
-    /// derive from its size when it joins. So a retired pool that returns gets the limits of its first size,
-    /// if they are still valid, or else growing and returning would raise them.
+    /// Returns the target that an engine's object would become as a member of the pattern.
+    ///
+    /// A pool's limits derive from its size when it joins. If a pool could grow to its maximum, retire and
+    /// join again at that size, its limits would rise each time. So a returning pool gets the limits of its
+    /// first size, unless that size is no longer valid for the pattern.
     fn member_definition(
         &self,
         object: &ListedObject,

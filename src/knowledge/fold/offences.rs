@@ -19,6 +19,7 @@ pub struct EvidenceLog {
     proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, EvidenceLogEntry>>,
 }
 
+/// One logged proof of an offence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct EvidenceLogEntry {
     /// The signed statements that prove the offence.

@@ -206,6 +206,7 @@ fn is_action_known(action: &OperatorAction, rules: Rules) -> bool {
     }
 }
 
+/// The request that last consumed a key's counter. It is kept to refuse replays and to recognize duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NewestOperatorRequest {
     pub counter: u64,

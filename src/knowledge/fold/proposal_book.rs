@@ -15,6 +15,7 @@ const KEPT_PER_AUTHOR: usize = 16;
 /// The number of finished proposals that are kept in total. It also bounds those of former authors.
 const MAX_KEPT: usize = 2048;
 
+/// The unfinished and the recently finished proposals, and a record for each proposer.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct ProposalBook {
     /// Each target's proposals, oldest first. No list is empty.

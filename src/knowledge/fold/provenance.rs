@@ -84,7 +84,8 @@ impl Provenance {
             self.resumed_pause = if resumes { self.paused_by.clone() } else { None };
         }
         if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
-            // Drop the second oldest. The oldest may have a receipt, and so be the plan in force.
+            // The list is full. Its first entry is the newest plan with a receipt, if there is one, and may
+            // still be in force. So drop the second entry instead.
             self.changes.remove(1);
         }
         // Most targets have one or two entries, so avoid spare capacity.

@@ -102,9 +102,12 @@ pub(super) struct IndicatorUsage {
     stated_interval: Option<Millis>,
 }
 
+/// The kind of silence that a policy waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Silence {
+    /// The series has stopped arriving.
     NoSamples,
+    /// The counter has stopped rising, even if its samples still arrive.
     NoIncrease,
 }
 
@@ -387,6 +390,9 @@ impl IndicatorHistory {
     /// Stores the export interval that the reports state, where zero means that no sender's interval is
     /// known. It may shrink only in a window with a new sample. During a silence, the slowest sender expires
     /// first, which would lower the stated interval.
+    ///
+    /// For example, two senders export every 10 s and every 60 s, and both stop. Once only the first is left
+    /// in the reports, they state 10 s. That must not shorten the silence that the policy allows.
     fn record_interval(&mut self, merged: &MergedIndicator, parameters: &Parameters) {
         let Some(stated) = merged.interval else { return };
         let learned = self.learned_interval();

@@ -16,6 +16,8 @@ use quorate_types::Digest;
 /// kept besides the current one.
 const MAX_EARLIER_SELECTIONS: u8 = 7;
 
+/// The current selection, and enough about earlier ones to use reports that were built before a policy
+/// change.
 #[derive(Clone, Debug)]
 pub(super) struct SeriesSelectionHistory {
     current: Arc<SeriesSelection>,

@@ -142,6 +142,9 @@ impl TemplateFailures {
 }
 
 /// Returns whether two policies are equal, or under rules 4 differ only in `cooldown` and `verify_within`.
+///
+/// Such an edit does not change what the policy does to a target. So it must neither lift a halt nor cancel a
+/// rollback.
 pub(super) fn is_same_but_for_timing(old: &Policy, new: &Policy, rules: Rules) -> bool {
     if old == new {
         return true;

@@ -30,6 +30,7 @@ const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZE
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct SlidingCounts(BTreeMap<usize, SlidingCount>);
 
+/// The events of one policy within its `over` period.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct SlidingCount {
     /// The buckets that contain events, oldest first.
@@ -51,6 +52,9 @@ impl SlidingCount {
     /// Raises the lower end of the count by each increase that certainly lies in the sliding period, because
     /// it began at or after `period_start`. An increase covers the time since its sender's previous export,
     /// and its age is the number of windows of this `length` by which that export precedes `window_start`.
+    ///
+    /// For example, the period is the last 60 s, and an export covers the last 90 s. Its events may all be
+    /// too old, so they raise only the upper end, which the caller adds.
     fn add_certain_increases(
         &mut self,
         merged: &MergedIndicator,
@@ -202,6 +206,9 @@ impl SlidingCounts {
     /// Returns the policies that are over their event-count threshold only because of events that a plan or
     /// manual change has already handled (FOLD-S6). `until` returns the time up to which a policy's events
     /// were handled.
+    ///
+    /// For example, five failures in an hour pause a DAG, and a person resumes it ten minutes later. The five
+    /// are still in the count, but must not pause it again.
     pub(super) fn policies_with_handled_events(
         &self,
         genesis: &Genesis,

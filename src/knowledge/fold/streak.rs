@@ -29,6 +29,11 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
+/// One policy's count of failures since the last success.
+///
+/// Senders export counts, not single events, so the order of a failure and a success is often unknown. A
+/// failure is *certain* if no success can have followed it, and otherwise only *possible*. For example, one
+/// export has two failures and one success. The count is then 0 to 2.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Streak {
     /// The failures, oldest first. Those that are older than one lookback share the first entry.
@@ -47,8 +52,11 @@ pub(super) struct Streak {
     complete_until: UnixMillis,
     /// The first and the last time of the source's newest stretch of sending.
     sending: (UnixMillis, UnixMillis),
+    /// Whether the policy's switch was paused in the previous window.
     was_paused: bool,
+    /// Whether the policy's template had paused as many targets as it may in the previous window.
     was_at_cap: bool,
+    /// Whether the counter of failures has ever had a value.
     has_series: bool,
 }
 
@@ -149,10 +157,16 @@ impl Streak {
         self.was_paused && !switch.is_paused
     }
 
-    /// Lowers the count of failures to at most `max_failures` if the policy's template had used up its pause
-    /// quota in the previous window, one of its targets is now resumed (`has_resume`), and this target was
-    /// running (FOLD-R13). People resume targets once their common cause is fixed, so only a further failure
-    /// shows that this one is still broken. `is_at_cap` is stored for the next window.
+    /// Lowers the count to at most `max_failures` when a common cause of failures seems to be fixed
+    /// (FOLD-R13).
+    ///
+    /// For example, a database outage makes 20 DAGs fail, and the template may pause only 3. After the
+    /// outage, a person resumes one, which frees a slot under the cap. The other 17 still have their old
+    /// failures, so one of them would be paused at once. With a lower count, it is paused only if it fails
+    /// again.
+    ///
+    /// `has_resume` is whether a target under the same cap was just resumed. `is_at_cap` is stored for the
+    /// next window, because a resume has already lowered the number of paused targets when it is seen.
     pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, max_failures: Quantity) {
         if self.was_at_cap && has_resume && !self.was_paused {
             let mut remaining = max_failures;
@@ -246,7 +260,9 @@ impl Streak {
         }
         let was_incomplete_for_a_lookback = incomplete_for.plus(span.length()) >= span.lookback;
         if !is_complete || was_incomplete_for_a_lookback {
-            // Once the reports are complete again, the loss lies at least one lookback back.
+            // A report stays incomplete for one lookback after a loss, so date the gap one lookback before
+            // this window's end. Each further incomplete window moves it forward, towards the end of the
+            // loss.
             self.record_gap(span.end.minus(span.lookback));
         } else if incomplete_for > Millis::ZERO {
             // The incomplete windows ended where this one starts.
@@ -312,8 +328,9 @@ impl Streak {
         }
 
         if !total.is_unbounded() && !has_success {
-            // Failures of unknown age are possible, but not certain. Counting them beside a success too would
-            // make every healthy target suspect.
+            // `total.low` has the failures whose period is known. The rest, such as a counter's first total,
+            // may be old, so they are only possible. They are ignored in a window with a success, or every
+            // healthy target with a few old failures would look as if it may be failing.
             let of_unknown_age = total.high.minus(total.low);
             batch.possible = batch.possible.plus(of_unknown_age);
         }

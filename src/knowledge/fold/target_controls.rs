@@ -46,6 +46,7 @@ pub struct TargetControls {
     pub(super) stop_details: BTreeMap<KeyId, StopDetails>,
 }
 
+/// The optional reason and end of an operator's stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct StopDetails {
     /// The operator's reason, which is untrusted text.
@@ -54,6 +55,7 @@ pub struct StopDetails {
     pub until: Option<UnixMillis>,
 }
 
+/// One operator's stop of one target. Repeated requests by that operator are merged into it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct OperatorStop {
     /// The mode that the stop imposes on the target's newest plan.
@@ -64,9 +66,12 @@ pub struct OperatorStop {
     pub counter: u64,
 }
 
+/// An agent key of a target, with the receipt counters that it has used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct AgentKey {
     key: PublicKey,
+    /// Whether the key may sign receipts now. An unbound key is kept, so that its old receipts cannot be
+    /// replayed if it is bound again.
     bound: bool,
     /// The counter of the key's newest logged receipt.
     counter: u64,

@@ -14,14 +14,17 @@ pub(super) struct WaitingRequests {
     pub(super) total: u64,
 }
 
+/// A committed request that takes effect only once f + 1 replicas confirm that they saw it before it expired.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct WaitingRequest {
+    /// The request's position among all that have ever waited, starting at 1. Confirmations refer to it.
     pub(super) number: u64,
     pub(super) signer: KeyId,
     pub(super) signer_name: String,
     pub(super) digest: Digest,
     pub(super) counter: u64,
     pub(super) expires_at: UnixMillis,
+    /// The signed request, which is verified again when it is applied.
     pub(super) envelope: Vec<u8>,
     pub(super) confirmed_by: BTreeSet<ReplicaIndex>,
 }

@@ -86,6 +86,7 @@ pub(super) struct StoredReport {
     pub(super) summary: Arc<WindowSummary>,
 }
 
+/// The reports on one window.
 pub(super) type ReportsByReplica = BTreeMap<ReplicaIndex, StoredReport>;
 
 /// A window that has just closed, with its reports and any gap that precedes it.
@@ -258,6 +259,10 @@ impl OpenWindows {
 
     /// Returns whether a window can be merged only with reports that are still pending, and may still wait
     /// for them (FOLD-W12).
+    ///
+    /// For example, three of four replicas have reported, which is a quorum. But one of them has just
+    /// restarted, so only two reports are useful, and the readings would be unknown. The fourth report is
+    /// then worth a wait.
     fn awaits_pending_reports(
         &self,
         window: WindowIndex,

@@ -271,6 +271,9 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
 
 /// Returns a range that covers `certain_total` joined with any subset of the `overdue` values. Without a certain
 /// total, that subset is not empty. `join` adds two ranges, or takes their minimum or maximum.
+///
+/// For example, the certain series add up to 10, and two overdue ones last had 3 and 5. The sum is 10 to 18.
+/// Without the certain series, it is 3 to 8.
 fn widen_by_overdue(
     certain_total: Option<Interval>,
     overdue: impl Iterator<Item = Interval>,
@@ -320,6 +323,9 @@ fn combine_pooled(statistic: Statistic, query: Query, series: &[&CombinedSeries]
 /// Returns the part of a sum that may be counted twice, under both the old and the new name of a series
 /// (READ-6). A series `MayBeReplaced` if it has had no sample since a `New` series of its metric began. A
 /// `FurtherRelease` is a third software release that sends the same gauge.
+///
+/// For example, a deploy renames a pod whose gauge was 40, and the new pod's gauge is 35. The sum is 75 if
+/// both exist, but only 40 is certain. This returns 35.
 fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) -> Quantity {
     let largest_first = |turnover| {
         let marked = series.iter().filter(|series| series.turnover == turnover);
@@ -429,8 +435,8 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     };
     let at_rate = |increase| {
         let value = Interval::point(increase);
-        // If the rate of some sender is unknown, the value is only a lower bound. That counter's total would
-        // be a valid bound, but a model would learn from it for hours.
+        // If the rate of some sender is unknown, the value is only a lower bound. That sender's running total
+        // would be a valid upper bound. But it can be huge, and would distort a model's averages for hours.
         if growth.lacks_rates { value.without_upper_bound() } else { value }
     };
     match query.increases {

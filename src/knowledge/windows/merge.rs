@@ -445,6 +445,10 @@ impl<'a> CountedReports<'a> {
 
     /// Merges one value per report into a median and an interval. `values` comes from the reports that have
     /// samples, and `without_samples` is the number of usable reports without samples.
+    ///
+    /// For example, four replicas (f = 1) report 10, 11, 12 and 99. Either extreme may be a lie, so the range
+    /// is 11 to 12. If only 10, 11 and 12 arrive, the missing replica counts as the faulty one, and the range
+    /// is 10 to 12.
     fn merge(&self, values: &mut [Interval], without_samples: usize) -> MergeOutcome {
         let faults = self.size.max_faults();
         let counted = values.len() + without_samples;

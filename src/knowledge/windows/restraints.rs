@@ -60,6 +60,7 @@ pub struct CapacityFloor {
     pub slots: u32,
 }
 
+/// What the planner needs to know about proposals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProposalInputs {
     /// The approved proposals and those whose earlier state is due to be restored, oldest first.
@@ -68,6 +69,7 @@ pub struct ProposalInputs {
     pub held: BTreeMap<TargetId, (Digest, String)>,
 }
 
+/// The manual changes and unapplied plans that restrict the next plan for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetBlockers {
     /// The time at which something other than a plan last changed the target (FOLD-S3).

@@ -135,6 +135,7 @@ pub struct AdviceRecord {
     pub unknown: u32,
 }
 
+/// One target's state and recent plans, as the planner reads them.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetState {
     /// The target's last known state, from the newest receipt or observation, or otherwise as declared in the

@@ -25,9 +25,12 @@ pub(super) const fn decay_count(recent: u64) -> u64 {
     recent - recent.div_ceil(4)
 }
 
+/// What one replica, the observer, has reported about its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ObserverRecord {
+    /// The observer's newest signed statement. A different one for the same window is evidence against it.
     newest: Option<SignedConduct>,
+    /// The cumulative counts in the observer's newest valid statement.
     pub(super) totals: ConductCounts,
     /// The decaying recent counts, in fixed point with unit [`INCIDENT_FIXED_POINT_SCALE`].
     pub(super) recent: ConductCounts,

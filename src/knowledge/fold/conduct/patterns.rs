@@ -117,8 +117,10 @@ impl<'a> RecentObservers<'a> {
         let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
 
         // COND-P3: decide what it means if an observer receives nothing from the replica. If an honest peer
-        // still does, the replica is selective, and otherwise it is down. Were it faulty, any f other
-        // receivers would include an honest one.
+        // still does, the replica sends selectively. Otherwise it is down.
+        //
+        // Here f receivers are enough, not f + 1. If the replica is faulty, at most f - 1 others are, so one
+        // of those receivers is honest.
         let silence_pattern = if receivers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {

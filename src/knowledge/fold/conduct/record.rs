@@ -48,6 +48,8 @@ const MAX_OFFENCES: usize = 32;
 /// continuous offences of every kind.
 const MAX_COUNTED_PROOFS: usize = 1_024;
 
+/// One replica's misbehaviour and its consequences. An *offence* is proven by the replica's own signatures. A
+/// *pattern*, such as late votes, is only observed, and so costs less standing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ReplicaRecord {
     /// The standing lost to offences, in fixed point with unit [`STANDING_SCALE`].
@@ -73,6 +75,7 @@ pub(super) struct ReplicaRecord {
     quarantine: Option<(UnixMillis, Millis)>,
     /// The sanctions against the replica, such as quarantine, as they were last reported.
     pub(super) responses: BTreeSet<ConductResponse>,
+    /// The loss of standing in the last event about it, so that only a change causes another event.
     last_emitted_loss: u8,
 }
 

@@ -22,6 +22,7 @@ pub fn contains_standby_root(envelope: &[u8]) -> bool {
     Envelope::from_json(envelope).ok().and_then(root).is_some_and(|root| root.standby)
 }
 
+/// The roots that owners have signed in advance, each of which only switches the consensus protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct PresignedRootQueue {
     /// The queued roots, each with its envelope.

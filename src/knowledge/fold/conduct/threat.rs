@@ -20,6 +20,7 @@ const EVALUATIONS_TO_LOWER_LEVEL: usize = 30;
 /// stores the full history.
 const MAX_HISTORY: usize = 32;
 
+/// The cluster-wide threat level, and the recent evaluations that may change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ThreatLevelTracker {
     pub(super) threat: Threat,

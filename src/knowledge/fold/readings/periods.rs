@@ -17,6 +17,9 @@ use quorate_types::Millis;
 /// Makes the increases of two counters comparable if an expression compares them and one is exported much
 /// less often (FOLD-R15). An increase over 10 s says little about one over 60 s. So the faster counter's
 /// reading becomes a range, up to its value scaled to the slower counter's interval.
+///
+/// For example, `started` is exported every 60 s and reads 60, and `finished` every 10 s and reads 10. Both
+/// rise by one a second, but `finished < started` would hold. With `finished` as 10 to 60, it is undecided.
 pub(in crate::fold) fn align(
     genesis: &Genesis,
     histories: &[IndicatorHistory],
@@ -74,6 +77,7 @@ fn widen_to_period(reading: &mut IndicatorReading, period: Millis, longer_period
     value.high = value.high.max(scaled.divided_by(period.as_millis()).unwrap_or(scaled));
 }
 
+/// An input of an expression that is the increase of a counter.
 struct Counter {
     /// The position among the expression's inputs.
     input: usize,

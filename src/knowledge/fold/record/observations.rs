@@ -157,6 +157,9 @@ impl TargetRecord {
 
     /// Settles whether a withdrawn plan was applied, from the `state` that an agent has since found (FOLD-S8). Does
     /// nothing if the newest plan was not withdrawn.
+    ///
+    /// A plan is withdrawn if it has no receipt in time. Its agent may have applied it all the same, and died
+    /// before sending one. A target in the plan's desired state is taken as proof of that.
     fn settle_withdrawal(&mut self, state: Option<DesiredState>, when: ObservationTime, genesis: &Genesis) {
         let is_applied = self.newest.as_ref().map(|plan| plan.document().desired) == state;
         let Some(withdrawal) = &mut self.tracking.withdrawal else { return };
@@ -434,6 +437,9 @@ impl TargetRecord {
 }
 
 /// Returns whether a change between two states starts where the plan left the target, and moves it back.
+///
+/// For example, a plan raised a pool from 4 to 8. A change from 8 to 6 reverses it, but one from 8 to 10 does
+/// not.
 fn reverses(plan: &RecentPlan, from: DesiredState, to: DesiredState) -> bool {
     if plan.to != from {
         return false;

@@ -266,6 +266,9 @@ impl ReplicatedState {
 
     /// Returns the number of a plan that must not be rolled back, and the reason, if an agent might do so on
     /// its own once its heads are stale (FOLD-U3). The number is zero if it is unknown.
+    ///
+    /// A plan can tell its agent to roll it back if the agent gets no fresh heads (`on_stale`). The replicas
+    /// cannot intervene at that time. So a head must forbid that rollback in advance, with the mode `Hold`.
     fn stale_rollback_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let provenance = self.targets.provenance(index)?;
         // An agent cannot have applied a plan that never had its approvals.
@@ -375,7 +378,9 @@ impl ReplicatedState {
         let has_gauge_cleared = value.is_some_and(|value| has_gauge_cleared(plan, policy, value));
         let has_proposal_finding_ended =
             plan.reason == PlanReason::Proposal && !self.proposals.findings.contains(&policy.name);
-        // An approved plan whose receipt is still on its way may itself have cleared the gauge or the finding.
+        // The plan may already be applied, with its receipt still in flight. Then it may itself have cleared
+        // the gauge or the finding, so that is no reason to withdraw it during a grace period. A plan that
+        // lacks approvals cannot have been applied.
         let may_be_plans_effect =
             !controls.lacks_approvals() && closed.closed_at < plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
         have_failures_ended || ((has_gauge_cleared || has_proposal_finding_ended) && !may_be_plans_effect)

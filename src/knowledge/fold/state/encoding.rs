@@ -278,6 +278,7 @@ fn check_canonical(state: &ReplicatedState, bytes: &[u8]) -> Result<(), RestoreE
     Ok(())
 }
 
+/// A writer that compares its output with the expected bytes in `rest`, instead of storing it.
 struct ComparingWriter<'a> {
     rest: &'a [u8],
 }

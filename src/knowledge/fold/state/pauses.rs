@@ -125,6 +125,10 @@ impl ReplicatedState {
 
     /// Returns whether the newest plan is a pause by this template instance that seemed to fail, but that the
     /// engine has committed anyway, or still may.
+    ///
+    /// For example, the agent's request to pause a DAG times out, so its receipt reports a failure. The
+    /// engine commits the pause a moment later. If the plan did not count meanwhile, another could take its
+    /// slot under the cap, and too many targets would be paused.
     fn may_have_paused_late(&self, instance: &Policy, index: usize) -> bool {
         let newest_change = self.targets.provenance(index).and_then(|provenance| provenance.changes().last());
         let Some(newest_change) = newest_change else { return false };

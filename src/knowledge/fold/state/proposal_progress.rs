@@ -391,7 +391,8 @@ impl ReplicatedState {
     /// Returns why the author of a proposal with a plan may no longer make its change, if that is so.
     pub(super) fn lost_right(&self, proposal: &Proposal) -> Option<String> {
         let facts = self.target_facts(&proposal.change.target).ok()?;
-        // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
+        // The checks refuse a proposal whose target is not in the state `change.from`. But the agent may have
+        // just applied this very plan, so run them as if the target were unchanged.
         let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
         let mut blockers = facts.blockers;
         let excuses_own_pause = self.genesis.rules.derives_modes();

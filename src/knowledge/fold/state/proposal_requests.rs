@@ -49,6 +49,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, KeyId, Quantity, TargetId, UnixMillis};
 
+/// The result of a check on a request about a proposal or a proposer.
 pub(super) type Verdict<T = ()> = Result<T, ProposalRefusal>;
 
 pub(super) fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
@@ -292,6 +293,7 @@ impl ReplicatedState {
         target: &Target,
     ) -> Verdict {
         let mut eligible = self.possible_approvers(proposal.author.keyid, &target.id);
+        // If an operator of another owner could approve, only approvals from other owners count.
         // Suspended operators count here, or suspending a key would lower the requirement.
         proposal.needs_other_owners = eligible.iter().any(|party| party.owner != proposal.author.owner);
         eligible.retain(|party| !self.operations.suspended.contains(&party.keyid));

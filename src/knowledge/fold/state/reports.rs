@@ -121,8 +121,8 @@ impl ReplicatedState {
             self.read_calendars(&mut closed);
 
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
-            // A selector's sum is incomplete if too few reports have all of its series. It is partial if it
-            // is incomplete, or if the selector is too new for enough reports to cover it.
+            // A sum over a selector's series can be too low for two reasons. Too few reports may have all of
+            // its series (incomplete), or too few may have been built since the selector was added (too new).
             let is_incomplete =
                 |selector: &Selector| is_sum_incomplete(selector, &trusted, &awaited, &self.genesis, size);
             let is_too_new =

@@ -43,7 +43,9 @@ impl ReplicatedState {
             return;
         }
         let mut changed_shards = BTreeSet::new();
-        // This window's own cycle has not planned yet, so its plans come after the stop.
+        // A plan is refused if it was decided in or before the cycle in which a stop ended (FOLD-O7). This
+        // window's cycle has not planned yet, and its plans must be accepted. So record the end in the
+        // previous cycle.
         let last_stopped_cycle = CycleNumber::new(self.cycle.number().saturating_sub(1));
         for index in 0..self.genesis.targets.len() {
             let has_plan = self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);

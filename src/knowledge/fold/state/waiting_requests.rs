@@ -86,6 +86,10 @@ impl ReplicatedState {
     }
 
     /// Counts a replica's confirmation for each waiting request that it had seen before that request expired.
+    ///
+    /// For example, an approval is held up in an outage and committed an hour late. The agreed time has stood
+    /// still, so the request does not look expired. But honest replicas sign their confirmations with their
+    /// own clocks, and those come too late to count.
     pub(super) fn apply_confirmation(&mut self, confirmation: &Confirmation, changes: &mut Vec<FoldChange>) {
         let replica = confirmation.replica;
         if !confirmation.is_authentic(&self.committee) {

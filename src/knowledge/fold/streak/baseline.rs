@@ -57,7 +57,8 @@ impl Baseline {
         let has_same_streams =
             |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
         let has_same_failure_senders = has_same_streams(before.failures, self.failures);
-        // A process exports no counter of successes until its first one.
+        // A process exports no counter of successes until its first one. So if there was no such counter
+        // before, and the same processes export failures, any total of successes is new.
         let can_compare_successes = has_same_streams(before.successes, self.successes)
             || (before.successes.streams == 0 && has_same_failure_senders);
         let failures = self.failures.events.saturating_sub(before.failures.events);

@@ -8,13 +8,17 @@ use quorate_documents::head::Mode;
 /// The first byte of a derived mode. The smaller values encode a stored mode.
 const DERIVED_TAG: u8 = 4;
 
+/// The mode that tells agents whether they may apply a target's newest plan, in the form that the rules use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TargetMode {
     /// Under rules 1 to 3, each event changes the mode.
     Stored(Mode),
+    /// From rules 4 on, the mode is recomputed from the state after each command.
     Derived {
         /// The mode that the newest head shows. No decision depends on it.
         published: Mode,
+        /// Why the newest plan was withdrawn. It is stored, because a withdrawal lasts even if its cause
+        /// ends.
         withdrawal: Option<Withdrawal>,
     },
 }

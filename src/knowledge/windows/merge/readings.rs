@@ -125,6 +125,9 @@ impl CountedReports<'_> {
 /// youngest first (MERGE-20). `merge_up_to` merges the reports' total increases up to an age, and each part
 /// is the difference from the previous total. That keeps a faulty replica from making an increase look
 /// recent.
+///
+/// For example, the merged totals are 2 up to age 0, and 5 up to age 3. The parts are then 2 of age 0 and 3
+/// of age 3.
 fn merge_increases(
     ages: BTreeSet<IncreaseAge>,
     merge_up_to: impl Fn(IncreaseAge) -> MergeOutcome,
