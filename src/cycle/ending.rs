@@ -23,6 +23,7 @@ use quorate_documents::{
 };
 use quorate_types::{Epoch, Height, InclusionProof, View, leaf_hash};
 
+/// Proof of where an epoch ended, and of the root that follows it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum EpochEndProof {
     /// A quorum certified the end of the epoch.
@@ -41,6 +42,7 @@ pub enum EpochEndProof {
     },
 }
 
+/// The reason why a proof of an epoch's end is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EpochEndProofError {
     /// The epoch's committee did not certify the final checkpoint.

@@ -60,6 +60,7 @@ pub struct FoldedBlock {
     pub bundles: Vec<Arc<[u8]>>,
 }
 
+/// What one control cycle found and decided.
 #[derive(Clone, Debug)]
 pub struct CycleResult {
     pub cycle: CycleNumber,

@@ -35,6 +35,10 @@ impl PlanIdentity {
 /// Returns the repeated plans that exceed `limit`. The choice rotates with the cycle number, so all replicas
 /// make the same one, and every plan gets its turn. A plan is repeated if both this cycle and the previous
 /// one derived it.
+///
+/// For example, with five repeated plans and a `limit` of 2, each cycle signs two of them, and three cycles
+/// cover all five. A plan is certified only if a quorum signs it in the same cycle, so the choice cannot be
+/// random.
 fn plans_to_skip<'a>(
     current: &'a BTreeSet<PlanIdentity>,
     previous: &'a BTreeSet<PlanIdentity>,

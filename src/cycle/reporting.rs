@@ -12,6 +12,8 @@ const CLOCK_CHECKS_PER_WINDOW: u64 = 20;
 const MIN_CHECK_INTERVAL_MS: u64 = 10;
 const MAX_CHECK_INTERVAL_MS: u64 = 200;
 
+/// Decides when this replica reports each window. `next` is the oldest window that is neither returned nor
+/// skipped yet.
 #[derive(Clone, Copy, Debug)]
 pub struct ReportSchedule {
     parameters: Parameters,

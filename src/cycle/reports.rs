@@ -23,6 +23,7 @@ const RETAINED_PAST_WINDOWS: u64 = 16;
 /// `RETAINED_PAST_WINDOWS`, the newest closed window, and as many future windows as past ones.
 const MAX_RETAINED_WINDOWS: usize = 33;
 
+/// The signed headers of each replica's recent reports, with which later reports are compared.
 #[derive(Debug, Default)]
 pub(crate) struct DoubleReportDetector {
     by_replica: BTreeMap<ReplicaIndex, BTreeMap<WindowIndex, SignedReport>>,

@@ -63,6 +63,7 @@ pub(crate) enum SigningStatus {
     Forgotten,
 }
 
+/// What this replica has signed outside consensus. It is consulted before each new signature.
 #[derive(Debug, Default)]
 pub(crate) struct SigningRecords {
     /// The endorsed digests, keyed by document kind and by target, shard or policy name. The names come from

@@ -32,6 +32,7 @@ const BATCH_QUIET_PERIOD: Millis = Millis::new(300);
 /// control cycle has too many plans to certify in time, those that were certified are still logged.
 const MAX_BATCH_DELAY: Millis = Millis::from_secs(2);
 
+/// A certified plan that is not logged yet.
 #[derive(Debug)]
 pub(crate) struct PlanSubmission {
     target: TargetId,
@@ -40,6 +41,7 @@ pub(crate) struct PlanSubmission {
     /// it is committed.
     envelope: Option<Vec<u8>>,
     issued_at: UnixMillis,
+    /// When this replica completed the certificate, by its own clock.
     certified_at: UnixMillis,
     /// How long this replica waits before it submits the certified plan. Replicas wait for different times,
     /// so that usually only one submits it.
@@ -103,8 +105,9 @@ impl Cycle {
         let limit = self.state.genesis().parameters.activation_limit;
         let agreed = self.state.now().unwrap_or_default();
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));
-        // For the newest cycle, the wait starts at its last certificate. Until then, the replica whose turn
-        // it is may be just as busy as this one, and duplicate submissions would slow every replica down.
+        // For the newest cycle, the wait starts at that cycle's last certificate, not at each plan's own.
+        // While this replica is still collecting signatures, the replica whose turn it is probably is too.
+        // Stepping in then would only cause duplicate submissions, which slow every replica down.
         let (last_cycle, last_certified_at) = self.last_certified;
         let now = self.clock;
         // While a large cycle's certificates keep arriving, they wait so that they can share a block.

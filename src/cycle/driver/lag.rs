@@ -17,6 +17,7 @@ pub(crate) fn repeat_limit(lag: Millis, activation_limit: Millis) -> Option<u64>
     (lag.times(4) > activation_limit).then_some(REPEATS_WHILE_BEHIND)
 }
 
+/// Measures the time between the commit of a block and its application by this replica.
 #[derive(Debug, Default)]
 pub(crate) struct FoldLag {
     pub(crate) committed: Height,

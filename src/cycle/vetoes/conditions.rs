@@ -35,11 +35,14 @@ pub(super) struct Change<'a> {
     pub(super) purpose: Purpose,
 }
 
+/// Why a change is made, which decides the vetoes that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// It responds to a symptom, a calendar or a proposal.
     Response,
+    /// Its policy has had no usable readings for too long.
     Fallback,
+    /// It undoes an earlier plan.
     Rollback,
 }
 
@@ -148,6 +151,9 @@ impl<'a> VetoCheck<'a> {
     }
 
     /// Returns the veto for a change whose gauge reading, or whose symptom, predates the target's last change.
+    ///
+    /// For example, a gauge is exported once a minute, and a plan has just added workers. The held value
+    /// still shows the old backlog, and would add workers a second time.
     fn stale_evidence(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
         // A retry or a notification does not change what a gauge shows.
         if !is_threshold_on_gauge(policy) || !change.to.is_persistent() {

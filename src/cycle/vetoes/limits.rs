@@ -47,6 +47,7 @@ impl Limit {
     }
 }
 
+/// The limits that policies and proposals share, with the targets that count towards each.
 #[derive(Debug)]
 pub(super) struct SharedLimits<'a> {
     genesis: &'a Genesis,
@@ -85,6 +86,10 @@ impl<'a> SharedLimits<'a> {
     /// Returns the veto for a pause that fits a template's cap only because people have resumed other targets
     /// after `since`, when its symptom began. People resume targets once a common cause is fixed, so this
     /// target may be healthy and just not have run again.
+    ///
+    /// For example, an outage makes ten DAGs fail, and the cap lets three be paused. After the outage, a
+    /// person resumes those three. Without this veto, three of the other seven would be paused for their old
+    /// failures.
     pub(super) fn veto_after_resumes(
         &self,
         change: Change<'_>,

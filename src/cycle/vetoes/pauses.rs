@@ -45,7 +45,8 @@ pub fn automatic_pause(state: &ReplicatedState, index: usize) -> Option<Automati
     }
     let plan = pause_plan.filter(|plan| !is_deliberate(state, plan))?;
     let latest_start = if state.paused_by(index).is_some() {
-        // The policy is gone, and it may have been a calendar's.
+        // A plan has paused the target, but its policy is no longer in effect. That policy may have been a
+        // calendar's, whose pause is deliberate, so the pause stays unconfirmed.
         applied_by(state, index, pause_plan)
     } else if had_no_effect(state, index) {
         return None;
@@ -125,6 +126,9 @@ pub fn list_resumes(state: &ReplicatedState) -> BTreeMap<usize, UnixMillis> {
 }
 
 /// Returns when a person last resumed one of the targets in `group` while they filled the template's cap.
+///
+/// A full cap suggests a common cause, such as an outage. People resume targets once it is fixed, so the
+/// resume also concerns the targets of the group that were never paused.
 fn last_resume_at_cap(state: &ReplicatedState, template: &Template, group: &[usize]) -> Option<UnixMillis> {
     let cap = state.genesis().governance.pause_cap(&template.policy.name, group.len());
     let ended = Vec::from_iter(group.iter().filter_map(|index| pause_ended_by_person(state, *index)));

@@ -71,6 +71,10 @@ pub(crate) fn plan_with_vetoes<'a>(
 /// Returns the plans to sign after some were vetoed, with evidence bundles that replay to them. A replay
 /// applies no vetoes, so the original bundle yields `unvetoed`. Of the plans in `filtered`, which were
 /// derived with the vetoes, it therefore covers only those that are in both.
+///
+/// For example, only one target may change at a time, and the planner picks A before B. If A's plan is
+/// vetoed, B gets a plan that the original bundle does not yield. So B is planned again from inputs in which
+/// A leads to no plan, and those inputs become its bundle.
 fn attach_evidence(
     filtered: PlanningResult,
     unvetoed: PlanningResult,
