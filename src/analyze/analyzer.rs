@@ -101,8 +101,8 @@ impl Analyzer {
     }
 
     /// Returns a new analyzer for `genesis`, to replace this outdated one. Its detectors start over, but from
-    /// rules 4 on, a symptom that was already reported continues. Old and new policies are matched by
-    /// position.
+    /// rules 4 on, a threshold's or an expression's symptom that was already reported continues. Old and new
+    /// policies are matched by position.
     #[doc(hidden)]
     #[must_use]
     pub fn renew(self, genesis: &Genesis) -> Self {

@@ -111,7 +111,7 @@ pub(super) struct Context<'a> {
 pub(super) enum Judgement {
     /// The measurement continues, because a longer one may decide it.
     NeedsLongerPeriod,
-    /// The measurement ends without showing whether added workers helped.
+    /// The measurement ends with nothing to report: it was inconclusive, or a trial found no bottleneck.
     NoVerdict,
     Decided(Verdict),
 }

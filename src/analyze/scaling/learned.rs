@@ -98,8 +98,8 @@ impl Scaler {
             | Model::CheckedGoal(GoalModel { controller, wait, .. }, _) => {
                 let demand = &controller.demand;
                 let job_duration = demand.has_duration().then(|| time.millis(demand.duration()));
-                // The reaction time is shown only if it exceeds the allowed wait, so that a burst can miss
-                // the goal.
+                // The reaction time is shown only if it exceeds the allowed wait, because a burst can then
+                // miss the goal.
                 let reaction_time = whole_seconds(demand.reaction_time(startup));
                 (job_duration, (reaction_time > *wait).then_some(reaction_time))
             }

@@ -50,7 +50,7 @@ impl RangeDetector {
         let width = high - low;
         // RANGE-2: if all earlier values were equal, any other value has the maximum strength.
         let strength = if width > 0.0 { excess / (THRESHOLD_FRACTION * width) } else { f64::MAX };
-        // The division can overflow, and an infinite strength has no score.
+        // The cap keeps the score below 1.
         let strength = strength.min(1e12);
         DetectorVerdict::new(
             strength,

@@ -134,7 +134,7 @@ fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
 /// Returns the head with the highest (epoch, number) among verified heads from different replicas.
 ///
 /// # Errors
-/// Returns [`Equivocation`] if two different heads have the same number.
+/// Returns [`Equivocation`] if a head has the number of the newest one before it in the list, but differs.
 pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>>, Box<Equivocation>> {
     let rank = |head: &Certified<Head>| (head.document().epoch, head.document().number);
     let mut newest: Option<Certified<Head>> = None;

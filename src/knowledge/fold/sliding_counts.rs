@@ -179,8 +179,7 @@ impl SlidingCounts {
             ThresholdSide::Above => silent_since,
             ThresholdSide::Below => start,
         };
-        // `covered` is the start and end of the newest period without a missed window. It starts at zero if
-        // none was ever missed.
+        // `covered` is the start and end of the newest period without a missed window.
         let new_count = SlidingCount { covered: (first_covered, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(new_count);
         let covered_since = count.cover(start, end);

@@ -117,8 +117,8 @@ impl Streaks {
 }
 
 /// Passes on to a streak whether its `group` of template instances has paused as many targets as it may, and
-/// whether one of them was resumed. If both hold, the count drops to one below the threshold, so that this
-/// target is paused only if it fails again.
+/// whether one of them was resumed. After a resume in a group that was at its cap in the previous window, a
+/// running target's count is limited to one below the threshold. It is then paused only if it fails again.
 fn follow_pause_cap(
     streak: &mut Streak,
     failing: &Failing,

@@ -141,7 +141,7 @@ impl ReplicatedState {
         // Unlike `before`, this has each template expanded into its instances.
         let old_instances = old.policies;
 
-        // Each part of the state keeps what belongs to an unchanged policy, and drops the rest.
+        // Each part of the state keeps what is still valid under the new policies, by its own rule.
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&old_instances, &self.genesis); // FOLD-F1
         self.streaks.change_policies(&old_instances, &self.genesis); // FOLD-R13
