@@ -132,7 +132,8 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     Ok(ExitCode::Done)
 }
 
-/// Adds the relays of the `--relay` flags, each given as a list of sources and a public key file.
+/// Adds the relays of the `--relay` flags, each given as a comma-separated list of sources and a public key
+/// file. Only the draft of a first root can have relays.
 fn add_relays(draft: &mut Draft, party: &str, relays: &[(String, PathBuf)]) -> Result<(), Failure> {
     const MAX_PARTY_CHARS: usize = 55; // With a dash and the key's prefix, a name has at most 64.
     let mut sources_by_key: BTreeMap<Digest, BTreeSet<SourceId>> = BTreeMap::new();
@@ -218,7 +219,8 @@ fn add_members(
     Ok(())
 }
 
-/// Reads a public key. A secret key has the same form, and would be published in the draft.
+/// Reads a public key, and refuses a secret key that has its `.pub` file beside it. The two have the same
+/// form, so a secret key would otherwise be published in the draft.
 fn read_public_key_only(file: &Path) -> Result<PublicKey, Failure> {
     // A secret key is recognized by the matching public key in the `.pub` file beside it.
     if let Ok(public) = read_public_key(Path::new(&format!("{}.pub", file.display())))

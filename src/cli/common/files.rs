@@ -24,7 +24,8 @@ pub(crate) fn read_replica_settings(
     Ok((ReplicaConfig::resolve(flags.clone())?, OnCallSettings::read(flags.config.as_deref())?))
 }
 
-/// Replaces a file's text atomically. It keeps its owner and its permissions, and a link to it stays a link.
+/// Replaces a file's text atomically. The file keeps its permissions, and its owner if this user may set
+/// that. A symbolic link to it stays a link.
 pub(crate) fn rewrite_file(path: &Path, text: &str) -> Result<(), Failure> {
     let replaced = fs::canonicalize(path).and_then(|path| {
         let before = fs::metadata(&path)?;

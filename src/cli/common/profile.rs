@@ -26,7 +26,9 @@ const TEAM_COMMANDS: [&str; 3] = ["up", "backup", "restore"];
 /// The commands that use nothing from a profile. `profile` must work so that an unusable one can be replaced.
 const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", "key new", "config example"];
 
-/// Makes the values of the selected profile the defaults of `command`.
+/// Makes the values of the selected profile the defaults of `command`. Without `--profile` or
+/// `QUORATE_PROFILE`, that is the team's profile or else the profile `default`. `command` is returned
+/// unchanged if there is no profile, or the subcommand uses none.
 ///
 /// The profile `default` is ignored if the flags name another root or other replicas, so clusters are never mixed.
 pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {

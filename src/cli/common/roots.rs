@@ -104,8 +104,9 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
 }
 
-/// Returns the reason why the root `next` must not succeed the root `before`, if any.
-/// Runs only the checks that need no network access.
+/// Returns the reason why the root `next` must not succeed the root `before`, if any. Either the replicas
+/// would refuse it, or clients could not find it. Runs only the checks that need no network access, so `None`
+/// does not prove that the root is valid.
 pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
     // A root that is invalid in itself gives `None` here, because building or signing it reports that error.
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
@@ -125,7 +126,8 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
 }
 
 /// Returns a warning if agents, relays and operators could not fetch the root `next`, because too few
-/// replicas keep the API address that they have in `before`. A root without API addresses needs no warning.
+/// replicas keep the API address that they have in `before`. There is no warning if `before` has no API
+/// addresses, because clients then do not find the replicas through the root.
 pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let with_api: Vec<_> = before.root().replicas.iter().filter(|replica| replica.api.is_some()).collect();
     let keeps_key_and_address =

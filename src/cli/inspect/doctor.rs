@@ -86,7 +86,8 @@ fn are_of_different_clusters(one: &Path, other: &Path) -> bool {
     one.committee().cluster() != other.committee().cluster()
 }
 
-/// Checks that a team's agent may change what its policy file covers.
+/// Checks that the engine lets a team's agent change the objects of each pattern in the team's policy file.
+/// Without a team or a readable policy file, it only reports that nothing was checked.
 async fn check_login(team: Option<TeamDirectory>, report: &mut Report) {
     if let Some(team) = team
         && let Ok(file) = PolicyFile::read(&team.policy())

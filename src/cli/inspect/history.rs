@@ -139,7 +139,8 @@ enum Entry<'a> {
     Incident(IncidentEvent),
 }
 
-/// Returns the incidents of the team's watcher that the flags select, oldest first.
+/// Returns the incidents of the team's watcher that the flags select, oldest first. If the watcher cannot be
+/// queried, it prints a warning and returns none.
 async fn fetch_incidents(
     arguments: &HistoryArgs,
     output: CliOutput,

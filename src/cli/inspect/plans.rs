@@ -70,7 +70,7 @@ pub struct PlanListArgs {
     access: AccessFlags,
 }
 
-/// Fetches the replica's plans and prints them, oldest first.
+/// Prints each target's mode, followed by its newest `--limit` plans, oldest first.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.

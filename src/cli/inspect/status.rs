@@ -101,7 +101,7 @@ pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, F
 }
 
 /// Prints the incidents of the team's watcher, if there is one. Returns `false` if the watcher is unreachable
-/// or reports a problem.
+/// or reports a problem. Returns `true` otherwise, including when no watcher was asked.
 async fn show_pipelines(arguments: &StatusArgs, output: CliOutput) -> Result<bool, Failure> {
     // In JSON, incidents are a record of another form, so scripts must ask for them.
     if output.format() == OutputFormat::Jsonl && !arguments.incidents {

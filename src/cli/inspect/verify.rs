@@ -53,7 +53,8 @@ pub fn run(arguments: &VerifyPlanArgs, output: CliOutput) -> Result<ExitCode, Fa
     Ok(ExitCode::Done)
 }
 
-/// Converts a refusal into a failure, with a hint if a missing root could be the cause.
+/// Converts a verification error into a failure. If the plan or the head did not verify, the root of its
+/// epoch may be missing from `roots`, so a hint is added. `plan` is the content of the plan's file.
 fn explain_refusal(error: DocumentsRefusal, plan: &[u8], roots: &Roots) -> Failure {
     let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
     if !is_uncertified {

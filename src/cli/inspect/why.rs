@@ -66,8 +66,9 @@ pub(crate) struct WhyArgs {
     replicas: ClusterFlags,
 }
 
-/// Explains a name. A standalone watcher is asked alone. Otherwise the name may be a pipeline of the team's
-/// watcher, a policy or a target, and everything that matches is shown.
+/// Explains the pipeline, policy or target that `quorate why NAME` names. A standalone watcher is asked
+/// alone. Otherwise the team's watcher explains matching pipelines, and the replicas explain policies and
+/// targets.
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     // A name that was copied from a chat message may have a zero-width space after `@`.
     let name = &resolve_target_name(&arguments.name.replace('\u{200b}', ""));
@@ -101,7 +102,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
 
     let explained = explain_name_or_related(&arguments.replicas, name, at, output).await;
-    // If a pipeline was explained, it is no error that no policy has its name.
+    // A pipeline need not have a policy. So if one was explained, any error from the replicas is ignored.
     if pipelines.is_empty() { explained } else { Ok(ExitCode::Done) }
 }
 

@@ -174,14 +174,16 @@ pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Res
     report(&lines.await?, output, "the test page has not reached any destination")
 }
 
-/// The lines of all replicas, and whether each has refused the operator.
+/// The output lines for the responses of all servers (replicas and watchers) that were asked.
 struct Answers {
     lines: Vec<ResultLine>,
-    are_all_refused: bool,
+    /// Whether every server denied this operator access, as a replica of another party does.
+    are_all_forbidden: bool,
 }
 
-/// Posts `request` to a standalone watcher, or else to the team's watcher and all replicas. Returns the
-/// output lines, which `describe` builds for each successful response.
+/// Posts `request` to a standalone watcher, or else to the team's watcher and all replicas. A test page goes
+/// to the replicas only if no watcher accepted it. Returns the output lines, which `describe` builds for each
+/// successful response.
 async fn ask<T: DeserializeOwned + Send + 'static>(
     senders: &SenderFlags,
     path: &str,
@@ -232,14 +234,17 @@ async fn post_to_each<T: DeserializeOwned + Send + 'static>(
 }
 
 impl Answers {
-    /// Builds the lines for each URL's response. `describe` builds those for a successful one. With
-    /// `tolerates_unknown_name`, a server that does not know the name counts as skipped, not as failed.
+    /// Builds the lines for each URL's response. `describe` builds those for a successful one.
+    ///
+    /// A server that denies access (`Forbidden`) counts as skipped, not as failed, because it may belong to
+    /// another party. With `tolerates_unknown_name`, so does one that rejects the request as invalid, as it
+    /// does if it has no pipeline, policy or other object with the name to silence.
     fn new<T>(
         responses: Vec<(String, Result<T, PagingRefusal>)>,
         tolerates_unknown_name: bool,
         describe: impl Fn(T) -> Vec<ResultLine>,
     ) -> Self {
-        let are_all_refused =
+        let are_all_forbidden =
             responses.iter().all(|(_, response)| matches!(response, Err(PagingRefusal::Forbidden(_))));
         let mut lines = Vec::new();
         for (url, response) in responses {
@@ -249,7 +254,7 @@ impl Answers {
             };
             lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
         }
-        Self { lines, are_all_refused }
+        Self { lines, are_all_forbidden }
     }
 }
 
@@ -261,13 +266,14 @@ fn refusal_line(refusal: &PagingRefusal, tolerates_unknown_name: bool) -> Result
     ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }
 }
 
-/// Prints the lines, and derives the exit code. `failure` is the message for the case that nothing succeeded.
+/// Prints the lines. The result is done if all that were not skipped succeeded, and degraded if only some
+/// did. If none did, it is an error with the message `failure`: a refusal if every server denied access.
 fn report(answers: &Answers, output: CliOutput, failure: &'static str) -> Result<ExitCode, Failure> {
     answers.lines.iter().try_for_each(|line| output.event(line))?;
     // A skipped line has an error too. It is no success, but does not degrade the success of others.
     let has_success = answers.lines.iter().any(|line| line.error.is_none());
     let has_failure = answers.lines.iter().any(|line| line.error.is_some() && !line.skipped);
-    if answers.are_all_refused {
+    if answers.are_all_forbidden {
         Err(Failure::refusal_error(anyhow!(failure)))
     } else if !has_success {
         Err(Failure::operation_error(anyhow!(failure)))

@@ -200,7 +200,8 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     Ok(code)
 }
 
-/// Warns if the agent could not apply the plans of these policies, or notes that this was not checked.
+/// Warns if the agent's login to the engine could not apply the plans of the policies with these `names`, or
+/// notes that this was not checked.
 async fn report_permissions(
     names: &[String],
     genesis: &Genesis,

@@ -209,6 +209,9 @@ fn progress(ProposalStatus { proposal, .. }: &ProposalStatus) -> (bool, usize, b
 }
 
 /// Prints the proposal's progress until its outcome is known, or it waits for approval and `wait` is not set.
+///
+/// If its status does not change within `--timeout`, the result is degraded if it waits for approval, and
+/// otherwise an error.
 async fn follow(
     session: &OperatorSession,
     target: &TargetId,

@@ -47,7 +47,8 @@ pub struct ResumeArgs {
 }
 
 /// Prints the active stops, submits a request that lifts them, and prints the certified head that reflects
-/// it.
+/// it. With `--recovery-only`, it lifts only the stops that a recovery from a lost quorum created, and
+/// submits nothing if there are none.
 pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let session = arguments.operator.open_session(output).await?;
     let targets = arguments.targets.selection();

@@ -73,8 +73,9 @@ struct ReviewRun {
     output: CliOutput,
 }
 
-/// Shows each waiting item. With an operator's key and human-readable output, it also asks whether to sign
-/// each.
+/// Shows the items that wait for a signature: plans, policy changes, motions and proposals. With an
+/// operator's key, human-readable output and no `--list`, it asks whether to sign each. Otherwise
+/// human-readable output ends after [`MAX_LISTED`] items.
 pub(crate) async fn run(
     ReviewArgs { list, replicas }: ReviewArgs,
     output: CliOutput,

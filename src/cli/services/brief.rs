@@ -35,8 +35,8 @@ pub(super) const fn is_routine_for_replica(event: &ReplicaEvent) -> bool {
     )
 }
 
-/// Returns whether this event is expected of an agent that has run for `uptime`, because its replica is
-/// still starting.
+/// Returns whether this event only shows that an agent waits for its replica to start. That is routine only
+/// while the agent's `uptime` is below [`STARTUP_TIME`].
 pub(super) fn is_routine_for_agent(event: &AgentEvent, uptime: Duration) -> bool {
     let is_about_waiting = matches!(
         event,

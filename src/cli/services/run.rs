@@ -140,7 +140,7 @@ fn event_printer(
 }
 
 /// Returns the failure for a replica that could not start. If the replica has left the committee, this first
-/// completes its handover to the next committee.
+/// completes its handover to the next committee. A shutdown request during the handover is a normal exit.
 async fn refuse_start(
     error: ReplicaError,
     config: &ReplicaConfig,

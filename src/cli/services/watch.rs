@@ -205,7 +205,8 @@ impl WatchArgs {
         Ok(links)
     }
 
-    /// Returns the engines to watch, from either the flags or the file, but never from both.
+    /// Returns the engines to watch, from either the flags or the file, but never from both. The list may be
+    /// empty only if the file has Prometheus queries.
     fn choose_engines(&self, file: &WatchFile) -> Result<Vec<EngineSettings>, Failure> {
         let file_has_no_engines = file.engines.is_empty();
         match (self.engine, file_has_no_engines) {

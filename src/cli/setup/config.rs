@@ -174,7 +174,8 @@ fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 
-/// Checks a watcher's file. If it `asks_engines`, it also runs the queries, and looks for names that match no pipeline.
+/// Checks a watcher's file. If it `asks_engines`, it also runs the file's Prometheus queries, and looks for
+/// pipeline names in the file that no engine has.
 fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport, Failure> {
     let file = WatchFile::read(path).map_err(Failure::config_error)?;
     file.check_delivery().map_err(Failure::config_error)?;

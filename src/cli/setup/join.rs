@@ -143,7 +143,9 @@ fn previous_listen_address(existing: &Table, peer_address: &str) -> Option<Socke
     if has_moved { None } else { read_address(existing, "listen") }
 }
 
-/// Sets the membership and the addresses in an existing `replica.toml`, and keeps its other settings.
+/// Sets the paths of the key, roots and genesis, and the addresses, in an existing `replica.toml`. `existing`
+/// is its parsed content, whose other settings are kept. If anything changes, the old file is saved as a
+/// copy.
 fn update_config(
     path: &Path,
     existing: &Table,

@@ -116,8 +116,8 @@ fn create(
     Ok(output.event(&describe(path)?)?)
 }
 
-/// Checks that a profile with this root, key and list of replicas can reach its cluster. A missing key that
-/// is needed is an error, and other problems are warnings.
+/// Checks offline that a profile with this root, key and list of replicas has what it needs to connect. An
+/// unusable key, or a missing one that is needed, is an error. Other problems are warnings.
 fn check_access(
     root: &VerifiedRoot,
     key_file: Option<&Path>,

@@ -76,8 +76,9 @@ struct ConnectionFlags {
 }
 
 impl TeamFlags {
-    /// Returns the settings of the team's watcher, or `None` if it gets none. `watch_file` is the file of an
-    /// existing watcher that the team takes over, and `watched` is the starter's engine in that file.
+    /// Returns the settings of the team's watcher, or `None` with `--pushed-metrics` or if the flags give no
+    /// way to read the engine's pipelines. `watch_file` is the file of an existing watcher that the team
+    /// takes over, and `watched` is the starter's engine in that file.
     fn watcher_setup(
         &self,
         starter: Starter,
@@ -221,7 +222,8 @@ async fn remove_watcher_without_pipelines(team: &TeamDirectory, output: CliOutpu
     Ok(())
 }
 
-/// Warns of what would keep `quorate up` from starting, or from covering every object.
+/// Warns about `ports` that are in use, which keep `quorate up` from starting, and about patterns that match
+/// more of the engine's objects than their `max_members`.
 async fn warn_of_obstacles(
     team: &TeamDirectory,
     genesis: &Genesis,
@@ -353,7 +355,8 @@ impl ConnectionFlags {
         None
     }
 
-    /// Returns a message if a needed login is missing, or if a secret would be sent unencrypted.
+    /// Returns a message if a needed login is missing, or if a secret would be sent unencrypted without
+    /// `--allow-http`.
     fn login_problem(&self, starter: Starter) -> Option<&'static str> {
         let has_login_in_url =
             self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));

@@ -173,7 +173,8 @@ fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
     Ok(JobTime { column, micros })
 }
 
-/// Parses a decimal number of milliseconds into microseconds, without rounding: `0.5` gives 500.
+/// Parses a decimal number of milliseconds into microseconds, without rounding: `0.5` gives 500. Returns
+/// `None` unless it has only digits, at most nine before the point and three after it.
 fn parse_millis_as_micros(number: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
@@ -442,7 +443,7 @@ impl fmt::Display for PlanLine {
     }
 }
 
-/// Writes a line for each of the first items, and counts the others.
+/// Writes a line for each of the first 20 items, and then the number of others, which it calls `noun`.
 fn write_list<T>(
     f: &mut fmt::Formatter<'_>,
     noun: &str,

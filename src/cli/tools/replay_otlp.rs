@@ -133,7 +133,8 @@ fn decode_recorded(request: &RecordedRequest) -> Result<Batch, quorate_ingest::b
     decode(&request.body, request.content_type.as_deref(), request.content_encoding.as_deref())
 }
 
-/// Runs `quorate replay-otlp`.
+/// Runs `quorate replay-otlp`. The result is done if the endpoint accepted every request, degraded if it
+/// accepted only some, and failed if it accepted none.
 pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ReplayOtlpArgs { recording, to, speed, reach } = arguments;
     let client = reach.client(std::slice::from_ref(&to))?;

@@ -48,7 +48,8 @@ pub(super) fn is_upgrade(in_force: Option<u32>, next: u32) -> bool {
 }
 
 /// Reads the current epoch from the replicas. If `draft_rules` is newer than the cluster's rules version, it
-/// also fetches the policies and the outdated agents, which the upgrade would affect.
+/// also tries to fetch the policies, which the upgrade would affect. If those rules need upgraded agents, it
+/// fetches the outdated agents too.
 async fn fetch_current_epoch(
     draft_rules: Option<u32>,
     arguments: ReplicaQueryArgs,

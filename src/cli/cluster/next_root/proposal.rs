@@ -48,7 +48,8 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 }
 
 /// Prints what the draft in `file` would change, with warnings for the owners. Creates the draft from the
-/// current membership if the file does not exist.
+/// current membership if the file does not exist. It may also write the default rules version into a draft
+/// that has none.
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
     // `unheard` lists the targets whose agent has not identified itself to any replica. `rules` is the
     // version in force, if known.
@@ -94,7 +95,9 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     Ok(ExitCode::Done)
 }
 
-/// Returns how the next root's rules change the behaviour of the policies in force.
+/// Returns warnings on how an upgrade from the rules version `in_force` to that of `next` changes the
+/// behaviour of the `policies`. There are none without an upgrade, or if both the policies and `in_force` are
+/// unknown.
 fn policy_warnings(policies: Option<&Genesis>, in_force: Option<u32>, next: &Root) -> Vec<String> {
     let newer_rules =
         next.rules.filter(|version| is_upgrade(in_force, *version)).and_then(Rules::from_number);
@@ -242,7 +245,8 @@ fn current_addresses(current: &Root, reported: &[String], draft: &Root) -> Vec<S
     current.replicas.iter().enumerate().map(|(index, replica)| address(index, replica)).collect()
 }
 
-/// Returns one line for each difference between two committees.
+/// Returns one line for each difference in the members, keys and settings of two committees. The caller
+/// compares their rules versions.
 fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
     let mut list_removed_and_added = |prefix: &str, before: BTreeSet<String>, after: BTreeSet<String>| {

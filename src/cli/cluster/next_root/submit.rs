@@ -11,7 +11,8 @@ use quorate_knowledge::{conduct::StandbyRootSummary, fold::contains_standby_root
 use quorate_types::{Digest, Envelope, Epoch};
 
 /// Sends the signed root in `file` to the replicas, and waits for its epoch to start. With `force`, agents
-/// that are too old for the root's rules do not prevent that.
+/// that are too old for the root's rules do not prevent that. A standby root, which takes effect later, only
+/// has to be stored, and `force` does not apply to it.
 pub(super) async fn submit(
     file: &Path,
     force: bool,

@@ -69,7 +69,8 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
     pass_areas_without_problems(&statuses, &health, report);
 }
 
-/// Reports as passed each area that the replicas can assess, and in which they list no problem.
+/// Reports as passed each area that the replicas can assess, and in which they list nothing worse than a
+/// note. An area gets no result if its data is not current, or, for links, if any replica sees a broken one.
 fn pass_areas_without_problems(statuses: &[&StatusSnapshot], health: &Health, report: &mut Report) {
     for area in [Area::Database, Area::Links, Area::Telemetry, Area::Agents, Area::Policies, Area::Expiry] {
         // The cluster is holding while nothing new is certified. It then has no current data on these areas.

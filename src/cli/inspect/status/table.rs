@@ -191,8 +191,8 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 /// those that need attention are listed.
 const MAX_SECTION_LINES: usize = 40;
 
-/// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
-/// target mean that a replica is lagging.
+/// Writes the targets' newest plans and modes, with the replicas that report them. Several lines for one
+/// target mean that a replica is lagging. At most [`MAX_SECTION_LINES`] are listed, and the rest are counted.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reports = group_target_reports(lines);
 
@@ -340,7 +340,7 @@ fn most_up_to_date_status(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapsh
     statuses(lines).max_by_key(|status| status.cycle)
 }
 
-/// Describes a target's mode and the operators who stopped it.
+/// Describes a target's mode and its cause: the operators' stops, or else the missing approvals.
 fn describe_target_mode(target: &TargetStatus) -> String {
     let mode = mode_name(target.mode);
     let stop = |stop: &StopStatus| {

@@ -46,7 +46,8 @@ pub(super) async fn prepare_change(
 }
 
 /// Prints the change with its warnings, and signs it. It needs `--force` if it leaves a source without a
-/// relay, enables a disabled proposer, or removes everything.
+/// relay, enables a disabled proposer, or removes all policies and targets. Nothing is signed if it is
+/// already in force.
 pub(super) async fn apply(
     wanted: PolicyChange,
     arguments: &ApplyArguments,
@@ -85,7 +86,8 @@ pub(super) async fn apply(
     Ok(ExitCode::Done)
 }
 
-/// Prints the targets that each template covers, and any warnings about them.
+/// Prints the targets that each template (a policy with `for_each`) covers, and any warnings about them. If
+/// only modes change, the templates are not listed.
 fn print_coverage(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
     let Some(mut coverage) = wanted.coverage_report() else { return Ok(()) };
     // Leave out the templates if only policies' modes change, as with `quorate policy enable`. That changes
@@ -119,7 +121,8 @@ async fn refuse_risky_change(wanted: &PolicyChange, replicas: &ClusterConnection
     Ok(())
 }
 
-/// Refuses to remove everything, and asks a person at a terminal before other large removals.
+/// Refuses to remove all policies and targets, and asks a person at a terminal before other large removals.
+/// Without a terminal, or with JSON output, those only get a warning.
 async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
     let refuse = |why: &str| Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {why}"));
     if removes_everything(wanted) {

@@ -255,7 +255,8 @@ fn policy_warnings(name: &str, instances: &[Policy], known: &ReportedSeriesIndex
     warnings
 }
 
-/// Returns warnings about the selectors that match no series, for the first instance that has one.
+/// Returns warnings about the selectors that match no series, for the first of the `instances` of the policy
+/// `name` that has one. A `failing` condition gets none once any of its selectors matches.
 fn unmatched_instance_warnings(
     name: &str,
     instances: &[Policy],
@@ -302,9 +303,9 @@ fn bucket_warning(
     Some(format!("policy {name}: {why}"))
 }
 
-/// Returns a warning for each target whose `seen` selector, which selects the series that report its actual
-/// state, matches no series. Only the first few warnings include a reason, because finding one scans all
-/// series.
+/// Returns warnings about the targets whose `seen` selector, which selects the series that report its actual
+/// state, matches no series. Only the first few targets get their own warning with a reason, because finding
+/// one scans all series.
 fn unmatched_state_selector_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
     let mut targets =
         file.state_series_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));

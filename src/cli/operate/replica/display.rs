@@ -28,8 +28,8 @@ pub(super) struct ReplicaRanking {
 }
 
 impl ReplicaRanking {
-    /// Sorts the replicas by standing, lowest first, and adds the broken links from each replica's own
-    /// status.
+    /// Sorts the replicas by standing, lowest first, and adds the peer connections that each replica's own
+    /// status shows as down.
     pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
         // Returns the peers to which a replica has no connection, or `None` if it did not respond.
         let disconnected_peers = |replica: ReplicaIndex| {

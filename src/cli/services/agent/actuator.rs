@@ -167,8 +167,8 @@ struct PoolArguments {
 }
 
 impl ActuatorArguments {
-    /// Builds the actuator. An unreachable engine is retried later, but an engine that rejects the agent
-    /// causes an immediate error.
+    /// Builds the actuator. Only Airflow is checked at startup: if it is unreachable, it is retried later,
+    /// but if it rejects the agent, that is an immediate error.
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         // The pool keeps a file in the state directory, and starts before the agent creates that directory.
         if self.kind == Some(ActuatorKind::WorkerPool) {

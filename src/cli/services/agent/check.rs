@@ -73,7 +73,8 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     }
 }
 
-/// Checks the login to each engine in an agent's file, and returns each distinct result once.
+/// Checks the logins to Airflow, Prefect and Dagster in an agent's file, and returns each distinct result
+/// once. If the file has the user's own commands or requests, a result states that those were not tried.
 async fn check_engines(targets: &ConfiguredTargets) -> Vec<CheckResult> {
     let mut results = Vec::new();
     for airflow in targets.airflow_actuators() {

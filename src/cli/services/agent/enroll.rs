@@ -218,7 +218,8 @@ impl AgentKeyChange {
         self.bind.map(|key| Digest::of(key.as_bytes()))
     }
 
-    /// Checks that the old and the new key differ, and that the old one is among the `bound` keys.
+    /// Checks that the keys to bind and to unbind differ, and that the key to unbind, if any, is among the
+    /// `bound` keys of at least one target.
     fn check_keys(self, bound: &BTreeMap<TargetId, Vec<KeyId>>) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.new_keyid() != self.unbind,

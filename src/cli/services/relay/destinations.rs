@@ -83,9 +83,9 @@ impl Destinations {
     }
 }
 
-/// Returns the replicas as destinations, or none if no root has API addresses. Each is named `OWNER-KEYID`,
-/// both shortened. The queue stores each replica's progress under that name, so it must follow the key and
-/// not the replica's number, which a new root can change.
+/// Returns the replicas of the newest root that has API addresses, or none if there is no such root. Each is
+/// named `OWNER-KEYID`, both shortened. The queue stores each replica's progress under that name, so it must
+/// follow the key and not the replica's number, which a new root can change.
 fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
     // The roots are ordered newest first.
     let Some(root) = follower.roots().iter().find(|root| has_api_addresses(root)) else { return Vec::new() };

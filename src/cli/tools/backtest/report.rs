@@ -18,8 +18,8 @@ use quorate_types::{Millis, UnixMillis};
 const NO_REACTION: &str = "Recorded metrics do not react to these plans. Every plan was assumed to be approved and \
 applied, starting from each target's `initial` state.";
 
-/// Prints the report, with at most `limit` timeline lines for people. `input` describes the metrics' origin, and
-/// `baseline_name` the policies that the file is compared with.
+/// Prints the report, with at most `limit` timeline lines in human-readable output. `input` describes the
+/// metrics' origin, and `baseline_name` the policies that the file is compared with.
 pub(super) fn print(
     replays: &Replays,
     [file, baseline]: [ReplayOutcome; 2],
