@@ -184,7 +184,8 @@ pub fn find_duplicate_address<'a>(mut addresses: impl Iterator<Item = &'a str>) 
     addresses.find(|address| !seen.insert(normalize_address(address)))
 }
 
-/// Returns the host and the port in a form that is equal for all spellings of one address.
+/// Returns the host and the port in a form in which common spellings of one address are equal. It resolves no
+/// DNS name other than `localhost`.
 fn normalize_address(address: &str) -> (String, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     // Brackets enclose an IPv6 address, and a fully qualified DNS name may end in a dot.

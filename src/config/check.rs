@@ -21,7 +21,8 @@ pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
     check_text(&file, &text)
 }
 
-/// Validates the text as a replica file if it has only replica keys, and as a policy file otherwise.
+/// Validates the text as a replica file if it has a key of one, and none of a policy file's main tables.
+/// Anything else is validated as a policy file.
 fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
     // This shortcut avoids parsing a huge policy file twice.
     if PolicyFile::count_target_tables(text) > 0 {

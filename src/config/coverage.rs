@@ -236,8 +236,8 @@ fn instances_differ(template: &Policy, genesis: &Genesis) -> bool {
         || template.selectors().into_iter().any(Selector::has_placeholder)
 }
 
-/// Returns a warning for each group of policies that change the same targets, if at least one of them is a
-/// template.
+/// Returns a warning for each set of policies that change the same targets, if at least one of them is a
+/// template. There is none if all belong to one group, which is the part of their names before the first dot.
 fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
     let policy_at = |index: &usize| {

@@ -175,8 +175,8 @@ impl Draft {
         }
     }
 
-    /// Creates a draft that equals the current root except for its expiry. `addresses` lists the replicas'
-    /// addresses in the root's order.
+    /// Creates a draft with the members, consensus protocol and signature threshold of the current root, and
+    /// a new expiry. `addresses` lists the replicas' addresses in the root's order.
     #[must_use]
     pub fn from_root(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
         // Keys that the current root lists need no proof of possession.
@@ -417,7 +417,8 @@ impl Draft {
         closings::replicas_still_open(&self.closed, before, &next.replicas)
     }
 
-    /// Sets the timing parameters, targets and initial policies.
+    /// Sets the timing parameters, targets and initial policies. Relays that are already in the draft are
+    /// kept if they are valid with the new file.
     ///
     /// # Errors
     /// Returns [`DraftError`] if a target has no owner or no agent.

@@ -73,7 +73,7 @@ type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 
 impl PolicyDiff {
     /// Returns the differences from `before` to `after`, in three lists: `policies`, other settings that can
-    /// change at once (`beside`), and those that need a new epoch (`fixed`).
+    /// change within an epoch (`beside`), and those that need a new epoch (`fixed`).
     #[must_use]
     pub fn compute(before: &Genesis, after: &Genesis) -> Self {
         let old = flatten_entries(before);

@@ -73,8 +73,8 @@ pub fn enable_policy(source: ConfigText<'_>, name: &str) -> Result<String, Confi
     edited.ok_or_else(|| file_error(format!("add `mode = \"act\"` to the action of policy {name}")))
 }
 
-/// Removes each setting from a complete policy file whose removal leaves the genesis unchanged. An invalid
-/// file is returned as it is.
+/// Removes each setting from a complete policy file whose removal leaves the genesis unchanged, except
+/// `rules`. An invalid file is returned as it is.
 #[must_use]
 pub fn without_defaults(text: &str) -> String {
     let genesis = |lines: &[&str]| {

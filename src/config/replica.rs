@@ -206,8 +206,9 @@ impl ReplicaConfig {
         "log",
     ];
 
-    /// Merges flags, environment variables and the file into a configuration. It reads only the replica file
-    /// and the database URL file.
+    /// Merges flags, environment variables and the file into a configuration. It reads the replica file and
+    /// the files with the database and webhook URLs. With `--data-dir`, it also checks that no journal is
+    /// left behind.
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
         // Without a replica file, merge the flags with an empty one.
         let Some(path) = flags.config.clone() else {
@@ -393,8 +394,9 @@ fn are_different_keys(one: Option<&Path>, other: Option<&Path>) -> bool {
     read(one).zip(read(other)).is_some_and(|(one, other)| one.trim() != other.trim())
 }
 
-/// Returns the HTTP listen address, if the TLS and token settings allow serving on it. An error about an
-/// address from the file includes its location.
+/// Returns the HTTP listen address from the flag or else the file, or `None` if neither sets one. Fails if
+/// the TLS and token settings do not allow serving on it. An error about an address from the file includes
+/// its location.
 fn http_address(
     flag: Option<SocketAddr>,
     file: Option<Spanned<SocketAddr>>,

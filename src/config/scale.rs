@@ -68,8 +68,9 @@ impl std::str::FromStr for ReplaySpeed {
     }
 }
 
-/// Returns the genesis for a replay at `speed`. The window and all durations of policies and targets are
-/// divided by the speed.
+/// Returns the genesis for a replay at `speed`. The window, the cooldowns, and the durations of conditions
+/// and actions are divided by the speed. Time limits for approvals are not, because operators work in real
+/// time.
 ///
 /// Timeouts that depend on real machines and networks are not reduced below a minimum. Limits on plans per
 /// hour still apply per real hour, because a replay is no reason to act more often.

@@ -19,8 +19,8 @@ const PAST_COVERED: Millis = DAY.times(400);
 /// How far ahead to look for a calendar's next period.
 const HORIZON: Millis = DAY.times(400);
 
-/// Returns the text of a policy file with new `[[time_zone]]` tables for all its calendars, and the names of those
-/// zones. The rest of the text is unchanged.
+/// Returns the text of a policy file with new `[[time_zone]]` tables for its calendars' zones other than UTC,
+/// and the names of those zones. The rest of the text is unchanged.
 ///
 /// # Errors
 /// Returns [`ConfigError`] if the text is not TOML, or one of the time zones is unknown on this machine.
@@ -135,7 +135,8 @@ pub(crate) fn zone_table(ZoneOffsets { name, offsets, until }: &ZoneOffsets) -> 
     )
 }
 
-/// Returns a warning for each time zone whose offsets run out soon, or differ from this machine's from `now` on.
+/// Returns a warning for each time zone whose offsets run out soon, differ from this machine's from `now` on,
+/// or cannot be checked because this machine lacks the zone.
 #[must_use]
 pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<String> {
     let mut warnings = Vec::new();

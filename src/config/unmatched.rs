@@ -89,7 +89,8 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
 }
 
 /// Describes a name or glob (`entry`) at `location` if it matches none of the `objects`, which the text calls
-/// `noun`. `are_all_known` is false if the entry could match an object that is not among them.
+/// `noun`. `are_all_known` is false if the entry could match an object that is not among them. It is then
+/// described only if it is another spelling of one of them.
 fn describe_if_unmatched(
     location: &str,
     entry: &str,

@@ -41,7 +41,8 @@ impl ClosingEntry {
     }
 
     /// Returns the decoded closing statement, in which a replica signs the last checkpoint that it has of the
-    /// epoch of `before`. Fails unless it verifies against that epoch's committee.
+    /// epoch of `before`. Fails unless a replica of that epoch signed it, and its checkpoint is valid as far
+    /// as that can be checked offline.
     fn decode_and_verify(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
         let Self { replica, height: _, proof } = self;
         let epoch = before.committee().epoch();
@@ -130,6 +131,8 @@ pub(super) fn replicas_still_open(
 /// `closed`. A replica *closes* an epoch by signing its last checkpoint and voting no more.
 ///
 /// Returns `None` if no replica has closed the epoch of `before`, which then ends normally through consensus.
+/// Fails if a statement is invalid or contradicts another, if the replicas that stay in `next` and have not
+/// closed could still form the old quorum, or if no replica in `next` has that checkpoint.
 pub(super) fn find_recovery_point(
     closed: &[ClosingEntry],
     before: &VerifiedRoot,

@@ -66,8 +66,9 @@ impl Draft {
         Ok(root)
     }
 
-    /// Returns the successor of the current root. Remaining replicas keep their indexes. A new replica takes
-    /// the index of a removed replica if one is free, and is appended otherwise.
+    /// Returns the successor of the current root. Remaining replicas normally keep their indexes. A new
+    /// replica takes the index of a removed replica if one is free, and is appended otherwise. If a vacated
+    /// index stays free, the replicas after it move down to close the gap.
     pub fn build_next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let in_force = before.root();
         let committee = before.committee();
@@ -193,7 +194,8 @@ fn check_replica_list(replicas: &[RootReplica]) -> Result<(), DraftError> {
     Ok(())
 }
 
-/// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
+/// Orders the next root's replicas (`unassigned`). Those in `before` keep their indexes, and new ones fill
+/// the vacated indexes first. If too few are new, later replicas get lower indexes to close the gaps.
 fn assign_indexes(before: &[RootReplica], mut unassigned: Vec<RootReplica>) -> Vec<RootReplica> {
     // There is one slot for each old index. It is empty if that replica has left.
     let mut slots: Vec<Option<RootReplica>> = Vec::new();

@@ -183,7 +183,8 @@ fn check_expiry(
     Err(source.error(span, message))
 }
 
-/// Looks up a target by ID in the sorted list of targets.
+/// Looks up a target by ID in `targets`, which must be sorted by ID. If there is none, the error suggests a
+/// similar ID.
 fn find_target(
     id: &Spanned<super::text::TargetName>,
     targets: &[FileTarget],

@@ -14,7 +14,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, TargetId};
 
-/// Returns the most important note about a policy's action, if there is one.
+/// Returns the most important note about a policy's action, if there is one. `all` is the list of the file's
+/// policies.
 pub(super) fn policy_action_note(
     policy: &Policy,
     action: &PolicyAction,
@@ -61,7 +62,7 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
 }
 
 /// Returns whether a policy can shrink a pool: it is a goal, or it subtracts or sets slots, and neither
-/// shadow mode nor `down = false` prevents that.
+/// shadow mode nor `down = false` prevents that. A calendar's `min` or `max` does not count.
 fn may_remove_slots(policy: &Policy) -> bool {
     let Some(action) = &policy.action else { return false };
     if policy.calendar_bound().is_some() {
@@ -173,8 +174,8 @@ fn literal_prefix(policy: &Policy) -> &str {
     policy.for_each.as_ref().and_then(|each| each.target.split('*').next()).unwrap_or("")
 }
 
-/// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
-/// triggers every instance in the same window.
+/// Warns about a template that can change all its targets at once, unless it only notifies or sets a
+/// calendar's bound. A single cause, such as a database outage, triggers every instance in the same window.
 fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> Option<String> {
     // If the template covers only the members of one pattern, that pattern's `max_changing` is the limit.
     let has_pattern_limit = policy.for_each.as_ref().is_some_and(|each| {

@@ -126,7 +126,8 @@ pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl 
     warnings.into_iter()
 }
 
-/// Returns an explanation if the time zone does not behave as its name suggests.
+/// Returns an explanation if the time zone is one of a few that are known not to behave as their names
+/// suggest.
 fn zone_surprise(zone: &str) -> Option<&'static str> {
     match zone.to_ascii_uppercase().as_str() {
         "EST" => Some(

@@ -51,8 +51,9 @@ impl<'a> CandidateValidator<'a> {
         }
     }
 
-    /// Returns the reason why a discovered resource cannot be added as a target, or `None` if it can be
-    /// added.
+    /// Returns the reason why a discovered resource cannot be added as a target, or `None` if the resource
+    /// itself is fine. An error in the `[[target]]` table also gives `None`, because parsing the file reports
+    /// it.
     pub(super) fn rejection_reason(&self, candidate: TargetCandidate) -> Option<&'static str> {
         let TargetCandidate { id, labels: mut candidate_labels, slots, is_renamed } = candidate;
         if check_labels(&candidate_labels).is_err() {

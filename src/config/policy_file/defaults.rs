@@ -240,7 +240,8 @@ impl PolicyFile {
         Ok(self)
     }
 
-    /// Returns a note if the cluster has relays or sources that the file leaves as they are by not mentioning them.
+    /// Returns a note if the cluster has relays or sources that the file leaves as they are by not mentioning
+    /// them. If both apply, the note is only about the relays.
     #[doc(hidden)]
     #[must_use]
     pub fn note_on_kept_relays(&self, known: &Genesis) -> Option<String> {

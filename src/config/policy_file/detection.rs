@@ -15,7 +15,7 @@ use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Millis, Quantity, Sensitivity};
 
 /// Applies the given sensitivity to a detector. Normal sensitivity is the default and leaves the detector
-/// unchanged.
+/// unchanged. Fails if a sensitivity is given for a detector that has none.
 fn apply_sensitivity(
     detector: DetectorSpec,
     sensitivity: Option<Spanned<Sensitivity>>,

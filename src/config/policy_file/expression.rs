@@ -146,8 +146,9 @@ fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, Co
     Ok(Indicator { selector, statistic, combine })
 }
 
-/// Checks that each `found('NAME')` in an expression names a policy that it may refer to. An expression with
-/// no inputs gets the indicator of the first other policy that it names, because every policy needs one.
+/// Checks that each `found('NAME')` in an expression names a policy that [`referenced_policy`] accepts. An
+/// expression with no inputs gets the indicator of the first other policy that it names, because every policy
+/// needs one.
 ///
 /// `step_offsets[policy][step]` is the file offset at which an error in that step is reported.
 pub(super) fn resolve_policy_references(
@@ -206,8 +207,8 @@ fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, E
     })
 }
 
-/// Fails if brackets and conditionals nest deeper than [`MAX_NESTING`]. A conditional has no closing token, so it
-/// ends with the brackets or the argument that contain it.
+/// Fails if brackets and conditionals (`a ? b : c`) nest deeper than [`MAX_NESTING`]. A conditional has no
+/// closing token, so it ends with the brackets or the argument that contain it.
 fn check_nesting(text: &str) -> Result<(), ExpressionParseError> {
     let mut depth = 0_usize;
     // The depth just inside each bracket that is still open.

@@ -85,7 +85,8 @@ fn describe(one: &Policy, other: &Policy) -> String {
     )
 }
 
-/// Returns whether `down` would undo what `up` does. `kind` is the kind of their target, if it is known.
+/// Returns whether `down` would undo what `up` does. Changes of size do not count if either direction is
+/// disabled or has a delay before reversals. `kind` is the kind of their target, if it is known.
 fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> bool {
     let (min, max) = match kind {
         Some(TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) => (*min, *max),
@@ -147,8 +148,8 @@ fn excludes(one: &Policy, other: &Policy) -> bool {
     }
 }
 
-/// Returns whether there is a time that lies in all of these schedules. It searches one year, and the days
-/// around the start of each one-off period.
+/// Returns whether there is a time that meets all of these schedules, each of which means during or outside a
+/// calendar. It searches one year, and the days around the start of each one-off period.
 fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     let calendars = schedules.iter().filter_map(|schedule| {
         Some((genesis.governance.calendars.get(&schedule.calendar)?, schedule.is_during))

@@ -138,7 +138,8 @@ impl EngineListing {
         format!("\n  {{ {}, mode = \"shadow\" }},", keys.join(", "))
     }
 
-    /// Returns whether new rows can be added to this table. A table that sets `initial` is not used, because
+    /// Returns whether new rows can be added to this table. It must have this listing's ID pattern, and
+    /// define amounts or switches that default to `running`. A table that sets `initial` is not used, because
     /// its limits suit only pools of that size.
     fn can_add_rows_to(&self, table: &TargetTableText) -> bool {
         let amount = table.pool.as_ref().or(table.number.as_ref());
@@ -346,7 +347,8 @@ fn end_of_line(text: &str, index: usize) -> Option<usize> {
     matches!(rest.trim_start().chars().next(), None | Some('#')).then_some(index + rest.len())
 }
 
-/// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.
+/// Returns the byte ranges to delete with a row of an `each` list: the row, its comma, and its line if that
+/// has nothing else but a comment.
 fn ranges_to_delete(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let mut ranges = vec![row.clone()];
 

@@ -152,7 +152,8 @@ fn check_policies(
     Ok(CheckedPolicies { policies, names, keep_by_default })
 }
 
-/// Returns the place in the file to which an error refers. `names` has the places of the policies' names.
+/// Returns the byte range in the file to which an error refers, or `None` if it has no known location.
+/// `names` has the ranges of the policies' names, and `locations` those of other named tables.
 fn locate_error(
     error: &GenesisError,
     names: &BTreeMap<String, Range<usize>>,

@@ -111,7 +111,8 @@ pub(super) fn check_witnesses(
     Ok(())
 }
 
-/// Validates the approvals that the policy's plans require.
+/// Returns the approvals that the policy's plans require: those in its `approvals` key, or else the minimum
+/// for its risk level. The key cannot lower that minimum.
 pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result<Approvals, ConfigError> {
     let required_by_risk = then.risk.min_approvals();
     let Some(written) = &then.approvals else {
