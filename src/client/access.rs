@@ -46,9 +46,10 @@ pub struct Connection {
 }
 
 impl ClusterAccess {
-    /// Creates the client. If the root lists API addresses, the client authenticates with the operator's key
-    /// and follows the roots to the current committee. Otherwise it uses the given URLs, or those of `quorate
-    /// dev`.
+    /// Creates the client. If the root lists API addresses and no option asks for another way to connect, the
+    /// client authenticates with the operator's key, and follows the roots to the current committee.
+    /// Otherwise it uses the given URLs, or else those of `quorate dev`. That fallback is an error if the
+    /// environment names a team's directory and there is no root.
     pub async fn connect(&self) -> Result<Connection, ClientError> {
         let given_urls = &self.replicas[..];
         let has_team_directory = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
@@ -75,7 +76,8 @@ impl ClusterAccess {
         Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
     }
 
-    /// Advances `follower` to the cluster's newest root. Fails if the replicas refuse the operator's key.
+    /// Advances `follower` to the cluster's newest root. Fails if the replicas refuse the operator's key,
+    /// unless the user gave a URL that is not in the root.
     ///
     /// The follower's file is only a cache, so a failure to save it is ignored.
     async fn follow_to_newest_root(&self, follower: &mut RootFollower) -> Result<(), ClientError> {
@@ -130,7 +132,8 @@ impl ClusterAccess {
         }
     }
 
-    /// Creates a client for the given replica, or else for the first one in the root that responds.
+    /// Creates a client for one replica. If the addresses come from the root, that is the first one that
+    /// responds. Otherwise, or if none responds, it is the first address.
     pub async fn connect_to_one(&self) -> Result<ReplicaClient, ClientError> {
         let Connection { client, urls, roots, .. } = self.connect().await?;
         let are_urls_from_root = self.replicas.is_empty() && roots.is_some();

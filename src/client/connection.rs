@@ -47,7 +47,8 @@ impl ClusterConnection {
         Self { client, root, roots, served_by: None, signer: None, progress: Progress::default() }
     }
 
-    /// Creates the client and reads the pinned root, or fetches the root from the replicas if none is pinned.
+    /// Creates the client, and follows the chain of roots to the newest one. The chain starts at the pinned
+    /// root, or else at the first root that a majority of the replicas serve.
     pub async fn open(
         access: &ClusterAccess,
         timeout: Duration,

@@ -153,8 +153,8 @@ fn merge_problem_lists(
     problems
 }
 
-/// Returns a headline to show instead of "everything works" if a cluster without problems still protects
-/// nothing: it is starting, has no policies, or cannot page anyone.
+/// Returns a headline to show instead of "everything works" if a cluster without problems falls short: a
+/// replica is still starting, there are no policies, or no replica can page anyone.
 fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&'static str> {
     if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
         Some(STARTING)
@@ -187,7 +187,8 @@ fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProb
     problems.sort_by_cached_key(|merged| merged.problem.key());
 }
 
-/// Returns a problem for each address without an answer. `names` are the replicas that did answer.
+/// Returns a problem for each address without an answer. `names` are the replicas that did answer. `merged`
+/// has the problems that they report, one of which may be the cause.
 fn unanswered<'a>(
     lines: impl Iterator<Item = &'a ReplicaStatusResult>,
     merged: &[MergedProblem],
@@ -217,6 +218,7 @@ fn unanswered<'a>(
 }
 
 /// Returns a problem if fewer than 2f + 1 replicas answered, because the honest ones may then be a minority.
+/// `listed` is the number of replicas that were asked.
 fn too_few_answers(
     answered: usize,
     listed: usize,

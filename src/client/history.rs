@@ -117,8 +117,9 @@ fn merge_local_entries(entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> V
     lines.collect()
 }
 
-/// Groups the entries that have the same text and lie within [`MAX_LOCAL_SKEW`] of the first. Each entry
-/// comes with the index of its replica, and a group has at most one entry of each replica.
+/// Groups the replicas' local entries (such as pages) that have the same text and lie within
+/// [`MAX_LOCAL_SKEW`] of their group's first. Each entry comes with the index of its replica, and a group has
+/// at most one entry of each replica.
 fn group_by_event(mut entries: Vec<(usize, &HistoryEntry)>) -> Vec<Vec<(usize, &HistoryEntry)>> {
     entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
     let is_same_event = |first: &HistoryEntry, later: &HistoryEntry| {

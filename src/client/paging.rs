@@ -27,7 +27,8 @@ pub enum PagingRefusal {
     Failed(String),
 }
 
-/// Posts `request` to all replicas at once, and returns their responses in the order of `urls`.
+/// Posts `request` to all `urls` (replicas or watchers) at once, and returns their responses in the order of
+/// `urls`.
 pub async fn post_to_all<T: DeserializeOwned + Send + 'static>(
     client: &HttpClient,
     urls: &[String],

@@ -28,7 +28,8 @@ impl PlanDescriber {
         self.bundle.take_if(|(_, contexts)| contexts.is_none());
     }
 
-    /// Returns what a plan's policy read and found, if a replica still has the plan's evidence bundle.
+    /// Returns what a plan's policy read and found, or `None` if no replica has the plan's evidence bundle,
+    /// or that has no finding of the policy.
     pub async fn context(&mut self, cluster: &ClusterConnection, plan: &Plan) -> Option<PlanContext> {
         let is_cached = self.bundle.as_ref().is_some_and(|(digest, _)| *digest == plan.evidence);
         if !is_cached {

@@ -98,7 +98,8 @@ impl PolicyChange {
     /// Returns the change that the file requests, with the digest that the replicas will compute for it.
     ///
     /// That digest covers targets that were removed earlier (FOLD-O17), which the served policy text omits.
-    /// So if the file adds targets, this fetches any removed ones with those names.
+    /// So if the file adds targets, this fetches any removed ones with those names. That is unnecessary if
+    /// patterns are in force, and their members are fetched instead.
     async fn compare(
         file: PolicyFile,
         served: ServedPolicies,

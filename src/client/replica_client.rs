@@ -311,7 +311,8 @@ impl ReplicaClient {
         self.fetch_json("/v1/policies", MAX_SERIES_LIST_BYTES, "").await
     }
 
-    /// Returns the configuration that the replica serves, with the current members of its patterns.
+    /// Returns `signed`, the configuration in force, with the members of its patterns that this replica
+    /// lists.
     pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ReplicaClientError> {
         let mut members = Vec::new();
         // Without patterns there are no members, so no page is fetched.

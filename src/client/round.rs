@@ -145,8 +145,8 @@ impl<T> Round<T> {
         Some(index)
     }
 
-    /// Waits until `part` extracts the same value from enough answers. Returns `None` as soon as that has become
-    /// impossible.
+    /// Waits until `part` extracts the same value from enough answers. Returns `None` as soon as that has
+    /// become impossible, or at the round's deadline.
     pub(crate) async fn agree<V: PartialEq>(
         &mut self,
         agreement: Agreement,

@@ -27,7 +27,7 @@ const STRAGGLER_WAIT_AFTER_MAJORITY: Duration = Duration::from_secs(5);
 const STRAGGLER_WAIT_AFTER_MINORITY: Duration = Duration::from_secs(20);
 
 /// Fetches the status of each replica, in the order of `replicas`. Once one has answered, the others get
-/// limited time.
+/// limited time. One that is too slow gets a timeout error.
 pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec<ReplicaStatusResult> {
     let began = Instant::now();
     let round = Round::ask(replicas.iter().map(|url| {

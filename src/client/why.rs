@@ -27,7 +27,8 @@ pub struct WhyLine<'a> {
     pub asked: usize,
 }
 
-/// Fetches one replica's explanations for `name`, by policy. `at` selects a past time.
+/// Fetches one replica's explanations for the policy or target `name`, keyed by policy. `at` selects a past
+/// time.
 pub async fn fetch_all(
     replica: ReplicaClient,
     name: String,

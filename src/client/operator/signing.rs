@@ -98,8 +98,9 @@ impl OperatorSession {
         )
     }
 
-    /// Signs and sends the request until it has an outcome, and returns both. It is signed again after a new
-    /// epoch, a stale counter (the key's request sequence number) or an expiry.
+    /// Signs and sends the request until it has an outcome, and returns both. It may be signed again after a
+    /// new epoch, and after the errors that [`Self::retry_reason`] accepts, such as a stale counter (the
+    /// key's request sequence number).
     ///
     /// Sets `may_be_committed` while the outcome of a copy from an earlier epoch is unknown.
     async fn commit_across_epochs(
@@ -195,8 +196,9 @@ impl OperatorSession {
         }
     }
 
-    /// Returns whether the request is signed again if a concurrent one used a higher counter. That is unsafe
-    /// for other requests, because the concurrent one may have been meant to cancel them.
+    /// Returns whether the request is signed again if a concurrent one used a higher counter. That applies to
+    /// a stop, a resume, a new proposal and disabling a proposer, unless the user chose the counter. It is
+    /// unsafe for other requests, because the concurrent one may have been meant to cancel them.
     const fn retries_stale_counter(&self, request: &OperatorAction) -> bool {
         self.counter.is_none()
             && matches!(
@@ -345,7 +347,8 @@ fn with_jitter(backoff: Duration, request: Digest) -> Duration {
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
 /// Returns the time from which a request's expiry is computed. It is normally the local time `wall`. If the
-/// local clock is far from the cluster's agreed time, it is `agreed` instead.
+/// two differ by more than [`CLOCK_TOLERANCE`], it is the cluster's `agreed` time instead, provided that
+/// there is one.
 fn request_time(agreed: UnixMillis, wall: UnixMillis, progress: &Progress) -> UnixMillis {
     let ahead = wall.since(agreed);
     let behind = agreed.since(wall);

@@ -66,7 +66,8 @@ impl OperatorClient {
     }
 
     /// Waits until f + 1 replicas report the same outcome of a request. Fails early if so many refuse it that
-    /// this cannot happen.
+    /// this cannot happen. Once all answers are final or the deadline passes, it is enough that they agree on
+    /// whether the request took effect.
     async fn agree_on_outcome(
         &self,
         mut round: Round<Delivery>,

@@ -257,7 +257,8 @@ impl OperatorClient {
         }
     }
 
-    /// Fetches the replicas' peer addresses, and the targets whose agent has not contacted any replica.
+    /// Fetches the replicas' peer addresses, and the targets whose agent has contacted none of the replicas
+    /// that responded. An address that stays unknown is an empty string.
     pub async fn fetch_topology(
         &self,
         root: &VerifiedRoot,
@@ -310,7 +311,9 @@ struct RootResponse {
     with_more_signatures: Option<VerifiedRoot>,
 }
 
-/// Parses a replica's response to the submitted root `next`, the successor of `before`.
+/// Parses a replica's response to the submitted root `next`, the successor of `before`. A malformed response
+/// counts as not queued. The root in the response is kept only if it is `next` with more replicas'
+/// signatures.
 fn parse_root_response(answer: &HttpResponse, before: &VerifiedRoot, next: &VerifiedRoot) -> RootResponse {
     #[derive(Deserialize)]
     struct SubmitRootResponse {

@@ -68,7 +68,8 @@ impl OperatorClient {
         poll.confirm(root, |_, _| {}, named).await
     }
 
-    /// Returns a configuration that the replicas serve, with the current members of its patterns.
+    /// Returns `signed`, the configuration in force, with the current members of its patterns added. f + 1
+    /// replicas must agree on them.
     pub async fn with_members(
         &self,
         signed: Genesis,
@@ -177,7 +178,8 @@ impl PageReader {
         Self { replica, read_bytes: 0 }
     }
 
-    /// Fetches and parses one page, unless all pages together exceed the size limit.
+    /// Fetches and parses one page. Fails once this reader's pages together exceed
+    /// [`UNPAGED_RESPONSE_LIMITS`], so that a faulty replica cannot serve pages forever.
     async fn fetch_json<T: DeserializeOwned>(
         &mut self,
         path: &str,

@@ -12,6 +12,7 @@ use quorate_types::Digest;
 
 impl PolicyChange {
     /// Fetches the pending change with this digest from the first replica whose copy reproduces that digest.
+    /// Fails with `NotPending` if there is no such replica.
     pub async fn fetch_pending(
         cluster: &ClusterConnection,
         digest: Digest,

@@ -45,7 +45,8 @@ pub struct RootFollower {
 }
 
 impl RootFollower {
-    /// Starts from `pinned` and its successors in `file`. Anything else in that file is ignored.
+    /// Starts from `pinned` and its successors in `file`, which caches one root per line. Anything else in
+    /// that file is ignored.
     #[must_use]
     pub fn open(client: HttpClient, pinned: VerifiedRoot, file: Option<PathBuf>) -> Self {
         let mut urls = pin_replicas(&client, &pinned);
