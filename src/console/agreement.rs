@@ -47,8 +47,9 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    /// Combines the replicas' statuses. An item is kept if `needed` replicas (f + 1) report it, in its most
-    /// frequent version. Returns `None` if no replica answered.
+    /// Combines the replicas' statuses. A target, finding, blocked policy or proof is kept if `needed`
+    /// replicas (f + 1) report it, in its most frequent version. If fewer answered, all of those must report
+    /// it. Returns `None` if no replica answered.
     pub(crate) fn new(results: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
         let statuses = Vec::from_iter(results.iter().filter_map(|line| line.response.as_ref().ok()));
         // If fewer than `needed` answered, keep what all of those report. The pages label it as a claim.
@@ -138,7 +139,8 @@ fn shared_part(row: &TargetStatus) -> impl PartialEq + '_ {
 }
 
 /// Returns the policies that at least `min_replicas` replicas report as blocked for the same reason. The
-/// explanation is kept only if as many replicas give the same one.
+/// explanation (`detail`) is kept only if as many replicas give the same one. The result is never `None`,
+/// because no group is empty.
 fn confirmed_blocked_policies(
     statuses: &[&StatusSnapshot],
     min_replicas: usize,

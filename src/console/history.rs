@@ -59,7 +59,8 @@ impl History {
     }
 
     /// Returns the newest `limit` confirmed entries as a table, with a few unconfirmed ones (claims) among
-    /// them.
+    /// them. If none is confirmed, it shows up to `limit` claims. `if_empty` is the text for a history
+    /// without entries.
     pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Html {
         const MAX_CLAIMS: usize = 5;
         const MAX_GAPS: usize = 3;

@@ -68,7 +68,8 @@ impl Context {
         }
     }
 
-    /// Returns whether the cluster uses what a section shows.
+    /// Returns whether the console's section with this path is relevant to the cluster. Only `committee`,
+    /// `hazards` and `review` are optional.
     pub(crate) fn uses(&self, section: &str) -> bool {
         let root = self.link.roots.newest_root();
         let genesis = self.view.as_ref().and_then(|view| view.genesis());
@@ -91,7 +92,8 @@ impl Context {
         } }
     }
 
-    /// Returns the notices that apply to everything on a page.
+    /// Returns the notices about a page's data as a whole, such as that it is outdated, or that too few
+    /// replicas answered.
     fn warnings(&self) -> Html {
         let Some(view) = &self.view else { return html! {} };
         let responding = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);

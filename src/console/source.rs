@@ -166,8 +166,8 @@ impl Link {
 }
 
 impl View {
-    /// Fetches the statuses, heads and proposals. The configuration of the `previous` view is kept unless it
-    /// has changed.
+    /// Fetches the statuses, heads and proposals. The configuration and the proposals are fetched only if f +
+    /// 1 replicas respond. The configuration of the `previous` view is kept unless it has changed.
     async fn fetch(link: Arc<Link>, previous: Option<&Self>) -> Self {
         let fetched_ms = wall_clock();
         let fetched_at = Instant::now();
@@ -265,7 +265,8 @@ async fn fetch_genesis(cluster: &ClusterConnection, key: ConfigurationKey) -> Op
 }
 
 impl Link {
-    /// Returns the newest head of each shard that has a valid certificate, or `None` if there is none.
+    /// Returns the targets' entries in the newest valid head of each shard, with the time of the oldest of
+    /// those heads. Returns `None` if no replica serves a valid head.
     async fn fetch_heads(&self) -> Option<VerifiedHeads> {
         let ask = |replica: ReplicaClient| async move { replica.fetch_heads().await.map_err(NoAnswer::new) };
         let answers = self.replicas.gather(ask).await;

@@ -98,8 +98,8 @@ pub(crate) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<
     all_items(loaded, me).into_iter().filter(|item| item.needs_me).collect()
 }
 
-/// Returns everything that waits for operators, proposals first. Without `me`, every item counts as needing a
-/// signature.
+/// Returns everything that waits for operators, proposals first. `needs_me` marks those that the operator
+/// `me` has still to sign, or all of them without `me`.
 pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
     // Returns the address of an item's confirmation page.
     let link = |action: &str, target: Option<&str>, digest: Digest| {

@@ -212,7 +212,8 @@ async fn find_item<T>(
     Ok(cluster.client.fetch_review_items(&cluster.root).await?.into_iter().find_map(find))
 }
 
-/// Builds the offer to approve or reject the plan with this digest.
+/// Builds the offer to approve or reject the plan with this digest. It can only be rejected if the operator's
+/// owner has already approved it. Fails if the plan no longer waits.
 async fn plan(
     context: &Context,
     cluster: &ClusterConnection,
@@ -248,7 +249,8 @@ async fn plan(
     Ok(Offer { title, content, choices, back })
 }
 
-/// Builds the offer to approve or reject the waiting proposal with this ID.
+/// Builds the offer to approve or reject the waiting proposal with this ID. It can only be rejected if this
+/// operator's approval would not count.
 async fn proposal(
     context: &Context,
     cluster: &ClusterConnection,

@@ -73,7 +73,8 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     Ok(Page::new(&query.name, content))
 }
 
-/// Builds the page of one policy, with the stops and buttons of its target if it has one.
+/// Builds the page of one policy, with the stops and buttons of its target if it has one. Any other name is
+/// looked up as a template (a policy with `for_each`).
 async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
     let query = parameters(query)?;
     let loaded = context.loaded()?;
@@ -205,8 +206,8 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Html
     } }
 }
 
-/// Fetches why each of `policies` does or does not act, as `quorate why` shows it. With more than two
-/// policies, only the first has its steps listed.
+/// Fetches the output of `quorate why` for the target or policy `name`, and renders up to [`MAX_REASONS`]
+/// explanations that are about `policies`. With more than two, only the first has its steps listed.
 async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Html, ClientError> {
     let past_time = None; // Explain the present.
     let ask = |replica| fetch_all(replica, name.to_owned(), past_time);

@@ -36,7 +36,9 @@ pub(crate) async fn show(context: Context) -> Response {
     context.respond("hazards", Ok(Page::new("Hazards", html! { h1 { "Hazards" } (or_failure(list)) })))
 }
 
-/// Returns each distinct hazard with the number of replicas that report it, newest first.
+/// Returns each distinct hazard with the number of replicas that report it. Those that `needed` replicas
+/// report come first, and each of the two groups is sorted newest first. Oversized lists are truncated, and
+/// hazards with oversized timelines are dropped.
 fn merge_hazards<'a>(
     pages: impl Iterator<Item = &'a HazardsPage>,
     needed: usize,

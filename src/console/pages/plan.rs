@@ -74,7 +74,8 @@ async fn build(
     Ok(Page::new(format!("Plan {seq} for {target}"), content))
 }
 
-/// Returns the first copy of this plan from any replica that has a valid certificate.
+/// Fetches plan number `seq` of `target` from the replicas, and returns the first copy whose certificate is
+/// valid.
 async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Certified<Plan>> {
     let after = seq.saturating_sub(1).to_string();
     let before = seq.saturating_add(1).to_string();

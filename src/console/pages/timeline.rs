@@ -82,8 +82,9 @@ fn chart_step_ms(span: Span, window: Millis) -> u64 {
     windows_per_step * window.as_millis()
 }
 
-/// Returns the chart for the last `span`: a panel with each policy's readings, a panel with the target's
-/// state if its status `row` is given, and marks for the events in the history.
+/// Returns the chart for the last `span`: a panel of readings for each of the first [`MAX_POLICIES`]
+/// policies, a panel with the target's state if its status `row` is given, and marks for the events in the
+/// history.
 pub(super) async fn timeline(
     context: &Context,
     policies: &[&Policy],
