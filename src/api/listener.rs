@@ -119,7 +119,8 @@ impl ApiListener {
     /// Loads the certificate and the tokens, and watches their files for changes.
     ///
     /// # Errors
-    /// Returns [`ListenerSetupError`] if one of them is missing or invalid.
+    /// Returns [`ListenerSetupError`] if one of them is missing or invalid, or if `address` needs one that is
+    /// not configured.
     pub fn open(config: &ListenerConfig, address: SocketAddr) -> Result<Self, ListenerSetupError> {
         config.check_address(address)?;
         let metrics = ListenerMetrics::default();

@@ -126,7 +126,8 @@ pub enum ReviewItem {
     },
 }
 
-/// Returns everything that waits for operators, by the key that orders and pages it.
+/// Returns the motions, policy changes and plans that wait for operators, each under a key that sorts it and
+/// serves as a page cursor. Proposals are not included, because a status only counts them.
 #[must_use]
 pub fn review_items(status: &StatusSnapshot) -> BTreeMap<String, ReviewItem> {
     // The number in each key sorts motions first, then policy changes, then plans.

@@ -584,7 +584,8 @@ impl StatusSnapshot {
         self.not_ready.is_empty()
     }
 
-    /// Raises an alarm, or increments its count if it is already raised.
+    /// Raises an alarm that `replica` caused. If it already has one of this kind, updates that alarm's
+    /// detail, time and count.
     pub fn raise_alarm(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
         match self.alarms.iter_mut().find(|alarm| alarm.kind == kind && alarm.replica == replica) {
             Some(alarm) => {

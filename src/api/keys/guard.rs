@@ -53,9 +53,9 @@ pub enum KeyDenial {
     Suspended(String),
 }
 
-/// Wraps the routes in the key check. `look_up` returns the current role of a key. Its second argument is
-/// whether the request is for a telemetry route, which decides the role of a key that is both an agent's and
-/// a relay's.
+/// Adds the middleware that admits a request only if its client's key has a role that may use the route.
+/// `look_up` returns the current role of a key. Its second argument is whether the request is for a telemetry
+/// route, which decides the role of a key that is both an agent's and a relay's.
 pub fn protect_routes(
     routes: Router,
     cluster: Digest,

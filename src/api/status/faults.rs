@@ -251,7 +251,8 @@ fn disk_fault(status: &StatusSnapshot) -> Option<Fault> {
     Some(fault.paging_only_if(free_mib < DISK_PAGE_MIB))
 }
 
-/// Returns a fault if the database lacks a range of blocks.
+/// Returns a fault if the database lacks a range of blocks, unless recoveries from a lost quorum skipped
+/// those heights.
 fn database_gap_fault(status: &StatusSnapshot) -> Option<Fault> {
     let gap = status.store.gap?;
     let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
@@ -316,7 +317,8 @@ fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
     faults
 }
 
-/// Returns a fault while the threat level is critical. It pages once that has lasted for `delay`.
+/// Returns a fault while the threat level is critical. It pages once that has lasted for `delay`, or at once
+/// if its start is unknown.
 fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
     let threat = &status.conduct.as_ref()?.threat;
     if threat.level != ThreatLevel::Critical {
@@ -357,6 +359,7 @@ fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
 }
 
 /// Returns the faults for sources that reach too few replicas, replicas that lack a source, and lost samples.
+/// While this replica is warming up, only the first kind is returned.
 fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
     let unseen = status.margin.iter().flat_map(|margin| &margin.unseen_sources);
     let unreadable = |source: &SourceId| {
@@ -437,7 +440,8 @@ fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
     }
 }
 
-/// Returns a note that counts what waits for operators, if anything does.
+/// Returns a fault that counts the motions, policy changes, plans and proposals that wait for operators, or
+/// `None` if there are none.
 fn review_fault(status: &StatusSnapshot) -> Option<Fault> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for item in review_items(status).values() {

@@ -111,7 +111,7 @@ impl SourceStatus {
 
     /// Returns a warning if this replica may have lost data of the source, so that missing samples do not
     /// prove that it has stopped sending. `unknown` is such a gap, and `unheard` means that its relay is down
-    /// or lagging. Returns `None` if neither applies.
+    /// or lagging. Returns `None` if neither applies, and for the entry that all unlisted sources share.
     #[must_use]
     pub fn unknown_silence_message(&self) -> Option<String> {
         let source = self.source.as_ref()?;

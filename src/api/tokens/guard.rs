@@ -145,7 +145,8 @@ impl TokenGuard {
     }
 }
 
-/// Passes a request on if its token grants access to the path, and adds the token's name and sources to it.
+/// Passes a request on if its token grants access to the path, and adds the token's name and sources to it. A
+/// path that needs no token passes unchanged.
 async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_watch_page = path == routes::WATCH_PAGE && request.method().is_safe();
