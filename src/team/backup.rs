@@ -177,7 +177,8 @@ fn check_destination(archive: &Path, team: Option<&TeamDirectory>) -> Result<(),
     fs::metadata(&parent).map(drop).map_err(at(&parent))
 }
 
-/// Packs `copy` into a new file, and verifies it by reading it back. Deletes the file after an error.
+/// Packs the directory `copy` into the new file `archive`, and verifies that by reading it back if its file
+/// system allows. Deletes the file after an error.
 fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<WrittenArchive, TeamError> {
     const GROUP_AND_OTHER_PERMISSIONS: u32 = 0o077;
     let file = File::options().write(true).create_new(true).mode(0o600).open(archive).map_err(at(archive))?;
@@ -271,7 +272,8 @@ async fn dump_database(
     Ok(true)
 }
 
-/// Copies the replica's key and configuration, wherever they are, to their places in a team's directory.
+/// Copies the replica's key, roots, genesis and configuration into `copy`, under the names that they have in
+/// a team's directory. The copied configuration refers to those names.
 fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirectory) -> Result<(), TeamError> {
     let text = text_file::read(config_file).map_err(at(config_file))?;
     let mut settings: Table = ConfigText { file: &config_file.display().to_string(), text: &text }.parse()?;
@@ -337,7 +339,8 @@ pub(crate) fn read_membership(copy: &TeamDirectory) -> Result<Membership, TeamEr
     Ok(Membership::read(&ReplicaConfig::resolve(flags)?)?)
 }
 
-/// Copies the selected entries of `from` to private files below `to`.
+/// Copies the selected entries of `from` to private files below `to`. A file that disappears meanwhile is
+/// skipped.
 fn copy_files(from: &Path, is_wanted: &dyn Fn(&str) -> bool, to: &Path) -> io::Result<()> {
     let names: Vec<PathBuf> = list_files(from, is_wanted)?;
     for name in names {

@@ -70,7 +70,8 @@ pub struct EngineAccess {
 }
 
 impl EngineAccess {
-    /// Takes the login out of the URL, so that it is stored like any other. Another login takes precedence.
+    /// Takes the login out of the URL, so that it is stored like any other. If a password or token is already
+    /// set, the URL's login is dropped.
     #[must_use]
     pub fn with_login_from_url(mut self) -> Self {
         let Some(given) = self.url.take() else { return self };
@@ -230,7 +231,7 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
 }
 
 /// Returns the links that notifications get to the engine's web interface, as pairs of a target pattern and a
-/// URL.
+/// URL. Returns `None` if the interface's address cannot be derived from the engine's URL.
 fn page_links(settings: &TeamSettings) -> Option<toml::Value> {
     let url = settings.engine.url.as_deref()?.trim_end_matches('/');
     let links = match settings.starter {

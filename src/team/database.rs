@@ -109,7 +109,8 @@ fn parse_replica_schema(line: &str) -> Option<String> {
     Some(schema.to_owned())
 }
 
-/// Copies a script without the setting that a server before version 17 would refuse.
+/// Copies the SQL script from `pg_restore` to `psql`, without `SET transaction_timeout`, which a server
+/// before version 17 would refuse.
 async fn copy_script(from: ChildStdout, mut to: ChildStdin) -> io::Result<()> {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();

@@ -25,8 +25,11 @@ pub(crate) fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, Te
     Ok(ConfiguredTargets::open(&AgentFile::read(&path)?, &directory.join("agent"))?.listers())
 }
 
-/// Returns `genesis` with the engine's present objects as the members of its patterns. A paused object starts as running,
-/// because it may have been running during the period of a backtest.
+/// Returns `genesis` with the engine's present objects as the members of its patterns. A paused object starts
+/// as running, because it may have been running during the period of a backtest.
+///
+/// Objects that cannot join a pattern or exceed its `max_members` are skipped, and so are patterns whose
+/// engine the agent has no login for.
 pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Result<Genesis, TeamError> {
     let listers = listers(directory)?;
     let mut targets = genesis.targets.clone();

@@ -124,9 +124,9 @@ pub async fn restore(
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
 }
 
-/// Loads the database from its dump, and returns `None` if that works. The replica also works without its
-/// history, so after most errors the dump is kept instead. The result is then the path that the dump will
-/// have in `destination`, with the error.
+/// Loads the database from its dump, and returns `None` if that works or there is no dump. The replica also
+/// works without its history, so after most errors the dump is kept instead. The result is then the path that
+/// the dump will have in `destination`, with the error.
 async fn load_or_keep_dump(
     copy: &TeamDirectory,
     is_database_external: bool,

@@ -77,7 +77,8 @@ impl Starter {
         matches!(self, Self::Prefect | Self::Dagster)
     }
 
-    /// Returns the settings that make the engine send its metrics to `url`.
+    /// Returns the instructions that make the engine send its metrics to `url`. Prefect and Dagster are
+    /// polled, so their text only states that.
     #[must_use]
     pub fn metrics_settings(self, url: &str) -> String {
         let otlp =
@@ -124,8 +125,8 @@ fn in_shadow_mode(text: &str) -> String {
     text.replace("mode = \"act\"", "mode = \"shadow\"")
 }
 
-/// Returns each metric that the policies read from the starters' sources, as `source:metric`, with its usual
-/// name in Prometheus.
+/// Returns each metric that the policies read by source, as `source:metric`, with its usual name in
+/// Prometheus. Only the metrics of Airflow, Temporal, Argo and the watcher have one.
 #[must_use]
 pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
     let names = genesis.indicators().filter_map(|indicator| {

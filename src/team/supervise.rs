@@ -84,8 +84,8 @@ enum ServiceRole {
 }
 
 impl Supervisor {
-    /// Locks the directory, and starts the watcher and the database. The children print in the format
-    /// `output`, and the watcher also gets `watch_flags`.
+    /// Locks the directory, and starts the watcher and the private Postgres, if the team has them. The
+    /// children print in the format `output`, and the watcher also gets `watch_flags`.
     pub async fn new(
         directory: TeamDirectory,
         output: &str,

@@ -146,7 +146,8 @@ pub(crate) fn copy_delivery(directory: &TeamDirectory, file: &Path) -> Result<Ta
 }
 
 /// Copies the files and environment secrets that `keys` name into the directory, and makes the keys name the
-/// copies. Paths are relative to `origin`, and each copy's name starts with `prefix`.
+/// copies. A kubeconfig is not copied, and only gets an absolute path. Paths are relative to `origin`, and
+/// each copy's name starts with `prefix`.
 fn copy_named_files(
     directory: &TeamDirectory,
     keys: &mut Table,
