@@ -57,7 +57,8 @@ fn describe_external_targets(genesis: &Genesis, served: &BTreeMap<TargetId, Path
     Some(format!("{first} {have} in the policy file; `quorate dev` does not start external agents"))
 }
 
-/// Returns a warning if the policy file has changed since the cluster was created from it.
+/// Returns a warning if the file at `path` cannot be loaded, or no longer has the policies and targets of
+/// `created`, the genesis that was made from it. A deleted file gets no warning.
 fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
@@ -421,7 +422,8 @@ impl DevCluster {
         self.config.otlp_traces.iter().flat_map(|url| ["--otlp-traces".to_owned(), url.clone()]).collect()
     }
 
-    /// Waits until each child in `missing` has printed a line that contains `ready_marker`.
+    /// Waits until each child in `missing` has printed a line that contains `ready_marker`. Fails on an
+    /// interrupt, if any child exits, or if those in `missing` print nothing for [`READY_TIMEOUT`].
     async fn await_output(
         &mut self,
         ready_marker: &str,

@@ -25,7 +25,8 @@ pub(crate) async fn wait_for_orphans(directory: &Path) -> usize {
     wait_for_orphans_within(directory, ORPHAN_EXIT_TIMEOUT).await
 }
 
-/// Waits up to `patience` for the orphans to exit, then kills them. Returns how many were killed.
+/// Waits up to `patience` for the processes of an earlier cluster in `directory` to exit, then kills them.
+/// Returns how many were killed.
 async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize {
     let deadline = tokio::time::Instant::now() + patience;
     loop {
@@ -41,7 +42,7 @@ async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize 
 }
 
 /// Kills the processes that an earlier cluster in `directory` left behind, until none is left or the timeout
-/// expires. Returns their number.
+/// expires. Returns the largest number that one pass found.
 async fn kill_orphans(directory: &Path) -> usize {
     let mut killed = 0;
     // The attempts are limited, because a process that is blocked on disk I/O cannot be killed. Later checks

@@ -81,7 +81,9 @@ pub(crate) fn check_ports_free(
     Err(PortsInUseError { taken, instead })
 }
 
-/// Returns flags that replace the ports in `taken` with free ones. The replicas need `count` consecutive ports.
+/// Returns flags that replace the ports in `taken` with free ones. The replicas need `count` consecutive
+/// ports. Returns `None` if there is nothing to suggest, or if the replicas' new range would include
+/// `otlp_port`.
 fn suggest_free_ports(
     taken: &[UnavailablePort],
     base_port: u16,

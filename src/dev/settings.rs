@@ -204,7 +204,8 @@ impl DevSettings {
         serde_json::from_str(&text).map(Some).map_err(damaged)
     }
 
-    /// Checks that the options do not change a setting that the root or the genesis depends on.
+    /// Checks that the options do not change `--replicas`, `--speed` or `--policy`, on which the root and the
+    /// genesis depend.
     fn check_unchanged(&self, directory: &Path, asked: &DevOptions) -> Result<(), DevSettingsError> {
         let replicas = asked.replicas.map(|number| number.to_string());
         // The policy's saved value is a description, so the paths are compared here and not in the loop.

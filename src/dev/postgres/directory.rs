@@ -244,8 +244,8 @@ fn socket_directory(data_dir: &Path) -> PathBuf {
     PathBuf::from("/tmp").join(format!("quorate-{}", &digest[..16]))
 }
 
-/// Creates a directory that only the Postgres user can access. Rejects an existing directory that belongs to
-/// another user, because anyone could have created it first in `/tmp`.
+/// Creates a directory that only the Postgres user can access, unless it exists. Rejects an existing path
+/// that is a link or belongs to another user, because anyone could have created it first in `/tmp`.
 pub(super) fn ensure_private_directory(directory: &Path, user: ServerUser) -> Result<(), PostgresError> {
     match fs::create_dir(directory) {
         Ok(()) => set_owner_and_mode(directory, user, 0o700)?,
