@@ -237,7 +237,8 @@ struct LoggedPlan {
 }
 
 impl RoundProgress {
-    /// Counts a replica event, and returns whether it completes a stage of the round for all `targets`.
+    /// Counts a derived plan, a logged plan or a logged receipt, and returns whether that count has just
+    /// reached `targets`. Other events are ignored.
     fn record(&mut self, event: ReplicaEvent, targets: usize) -> bool {
         if let ReplicaEvent::PlanDerived { .. } = event {
             self.derived += 1;

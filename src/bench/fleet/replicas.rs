@@ -69,8 +69,9 @@ pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize)
     (selected, selected + (selected * UNUSED_SERIES_PER_USED_SERIES).next_multiple_of(POINTS_PER_REQUEST))
 }
 
-/// Returns the replicas' CPU and memory use in a new cluster that needs no plans. Each pool has `queues` queues
-/// that send telemetry, so 0 means an idle cluster.
+/// Returns the replicas' CPU and memory use in a new cluster that needs no plans. Each pool has `queues`
+/// queues that send telemetry, so 0 means an idle cluster. Fails if a measured window lacks series, because
+/// the replicas fell behind.
 pub(super) async fn measure_steady_state(
     setting: &FleetBenchConfig,
     name: &str,
