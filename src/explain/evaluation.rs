@@ -82,7 +82,9 @@ impl Evaluation {
         this
     }
 
-    /// Carries over the decisions of capacity models, which decide only in windows with new samples.
+    /// Copies each capacity model's decision, finding and veto from `before`, the previous cycle's
+    /// evaluation, if this window has no new sample for that model. Such a model decides only in windows with
+    /// new samples.
     fn keep_capacity_decisions(&mut self, mut before: Self, genesis: &Genesis) {
         for (index, decision) in before.decisions {
             let is_capacity = genesis

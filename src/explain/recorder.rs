@@ -294,7 +294,8 @@ impl DecisionRecorder {
     }
 
     /// Adds to `record` the reasons that have changed among the policies at the indexes in `candidates`, or
-    /// those of all policies if a complete record is due.
+    /// those of all policies if a complete record is due. Adds nothing unless the newest window has a quorum
+    /// of reports.
     fn add_changed_reasons(&mut self, cycle: &Cycle, candidates: BTreeSet<usize>, record: &mut BlockRecord) {
         // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
         if self.confirmed_evaluation().is_none() {
@@ -364,7 +365,8 @@ impl DecisionRecorder {
         std::mem::replace(&mut self.genesis, after.clone())
     }
 
-    /// Records the end of a period in which no window closed with a quorum of reports.
+    /// Adds an outage to `history` if `window` has a quorum of reports, and no window has had one for longer
+    /// than the progress limit before it.
     fn record_outage(&mut self, window: &MergedWindow, history: &mut HistoryBuilder<'_>) {
         let parameters = &self.genesis.parameters;
         let start = window.window.start(parameters.window);
@@ -445,7 +447,8 @@ impl DecisionRecorder {
         });
     }
 
-    /// Adds the entry for a symptom that has ended. It depends only on the log, so all replicas add the same one.
+    /// Adds the entry for the ended symptom of the policy at `index`: its data was lost, its events have
+    /// stopped, or it has recovered. The entry depends only on the log, so all replicas add the same one.
     fn record_end_of_symptom(
         &mut self,
         cycle: &Cycle,

@@ -84,9 +84,10 @@ impl DecisionRecorder {
         remedies.chain(list_pauses(state)).collect()
     }
 
-    /// Returns what a policy that acts for a pipeline's watcher has done: whether it has rerun the
-    /// pipeline, and its progress on a current symptom. Returns `None` for any other policy, or if there is
-    /// nothing to report. `resumes` is indexed by target.
+    /// Returns what a policy that acts for a pipeline's watcher has done: whether it has rerun the pipeline,
+    /// and its progress on a current symptom. Returns `None` for any other policy, or if there is nothing to
+    /// report. `index` is the policy's, and `resumes` has the time at which each target was resumed, by the
+    /// target's index.
     fn describe_remedy(
         &self,
         cycle: &Cycle,

@@ -149,7 +149,8 @@ impl Threshold {
     }
 }
 
-/// Lists the attributes that the selector leaves open. A series without its own is named by those of its resource.
+/// Names a series by the attributes that the selector does not fix, such as `dag_id=etl`. A series without
+/// attributes of its own is named by those of its resource. Returns `None` if that leaves none.
 fn describe_series(key: &SeriesKey, selector: &Selector) -> Option<String> {
     let attributes = if key.attributes.is_empty() { &key.resource } else { &key.attributes };
     // `telemetry.*` attributes describe the exporting SDK, not the series.

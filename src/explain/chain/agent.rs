@@ -63,7 +63,9 @@ impl ChainWalk<'_> {
         look_up(target)
     }
 
-    /// Returns the obstacle if the target's recent plans were dropped, refused or never answered.
+    /// Returns the obstacle if the target's recent plans were dropped by the agent, refused by the engine, or
+    /// not applied. A refusal or an overdue receipt counts at once, and the other failures only if they
+    /// repeat. For a policy that needs approvals, only failures with an error from the agent count.
     fn failed_plans(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         let target = &action.target;

@@ -17,7 +17,8 @@ use quorate_types::{Millis, UnixMillis};
 
 impl<'a> ChainWalk<'a> {
     /// Returns the obstacle if another policy that this one depends on has lost its data ("is blind"), and
-    /// that keeps this one from acting. Returns `None` otherwise.
+    /// that keeps this one from acting. Returns `None` otherwise, and always for an explanation that is to be
+    /// stored.
     pub(super) fn blind_dependency(&self) -> Option<Box<Obstacle>> {
         // Stored explanations have no local facts. They omit this obstacle, because they are not rewritten
         // when only another policy changes.
@@ -37,7 +38,8 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Judges the first lost input of the policy or of a policy that it depends on: whether the loss may hide
-    /// a symptom, since when, and how long a page should wait. Returns `None` if no loss matters.
+    /// a symptom, since when, and how long a page should wait. Returns `None` if no loss matters. Only that
+    /// first loss is considered.
     pub(super) fn judge_inputs(&self) -> Option<Judgement> {
         let (affected, lost) = self.first_lost_input()?;
         let verdict = self.verdict_on_loss(&lost)?;
@@ -78,8 +80,8 @@ impl<'a> ChainWalk<'a> {
         matches!(loss, Loss::Imprecise | Loss::Uncounted).then_some(hold)
     }
 
-    /// Adds the problems of the source or the target that may have caused `lost`. Those that do not exist are
-    /// ignored later.
+    /// Adds the problems of the source or the target that may have caused `lost`. They are added to
+    /// `judgement` as candidates, and one that is not a current problem is ignored later.
     fn link_causes_of_loss(&self, lost: &LostInput<'_>, judgement: &mut Judgement) {
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];

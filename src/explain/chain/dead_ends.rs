@@ -26,7 +26,8 @@ impl ChainWalk<'_> {
     }
 
     /// Returns why an autoscaler misses its goal for the jobs' waiting time, although its pool has the size
-    /// that it asks for, or is about to. Returns `None` if it meets the goal, or the policy has none.
+    /// that it asks for, or is about to. Series that contradict each other are reported even if the goal is
+    /// met. Otherwise returns `None` unless the policy keeps missing a goal.
     pub(super) fn goal_fault(&self) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index)?;
         if let Some(contradiction) = learned.contradiction {

@@ -55,7 +55,8 @@ impl ChainWalk<'_> {
 
     /// Returns whether a target with a size (a pool or a number) can still move in the direction that the
     /// policy asks for. If it cannot, the result is `BeyondLimit` if that is a fault, and `Met` if it is
-    /// normal. Returns `None` if the target or the finding has no size.
+    /// normal. Returns `None` if the action sets no size, or if the target's size or the model's
+    /// recommendation is unknown.
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
         let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
             self.cycle.state().genesis().target(&action.target)?.kind

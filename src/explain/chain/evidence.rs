@@ -98,8 +98,8 @@ impl ChainWalk<'_> {
     }
 
     /// Returns what the reading of a threshold without a symptom shows: an idle histogram, missing data, or a
-    /// value between the threshold and the recovery level. Returns `None` if the reading shows a recovery, or
-    /// the condition is no threshold.
+    /// value between the threshold and the recovery level. Returns `None` if the reading shows a recovery, is
+    /// unknown or has never had a sample, or if the condition is no threshold on a metric.
     fn threshold_evidence(&self) -> Option<Evidence> {
         let Condition::Threshold { side, enter, leave, .. } = self.policy.condition else { return None };
         // A calendar's condition has the form of a threshold, but reads no metric.

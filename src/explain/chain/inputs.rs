@@ -145,7 +145,9 @@ impl ChainWalk<'_> {
             .next("see `quorate status`")
     }
 
-    /// Checks whether the newest window ends at a time at which the policy's schedule fires.
+    /// Records the condition as satisfied if the newest window ends at a time at which the policy's schedule
+    /// fires. Otherwise returns the obstacle as the error: the schedule does not fire, or its calendar does
+    /// not cover that time.
     fn check_calendar(&mut self, schedule: &Schedule) -> Check {
         let calendar = self.cycle.state().genesis().governance.calendars.get(&schedule.calendar);
         let obstacle =

@@ -124,8 +124,10 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Gives `reading` an upper bound if it has none. A new counter's first value may or may not consist of
-    /// new events, so the bound is the median plus all large first values. Other causes of a missing bound
-    /// are ignored here, because they have pages of their own.
+    /// new events, so the bound is the median plus the large first values of the series that `indicator`
+    /// selects. Other causes of a missing bound are ignored here, because they have pages of their own.
+    /// Returns `reading` unchanged if this replica's catalog of received metrics is missing, or does not list
+    /// all first values.
     pub(super) fn bound_by_first_values(&self, indicator: &Indicator, reading: Interval) -> Interval {
         let Some(catalog) = self.local.catalog else { return reading };
         // An incomplete list of first values would give a bound that is too low.

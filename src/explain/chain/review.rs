@@ -113,7 +113,8 @@ impl<'a> PolicyReview<'a> {
         matches!(inputs.source_state(&self.walk.policy.indicator, catalog), SourceState::SilentSince(_))
     }
 
-    /// Returns who has paused the policy's target. Another policy's pause does not count. An operator takes
+    /// Returns whether this policy or a person has paused the policy's target. Another policy's pause gives
+    /// `Pause::None`, and so does a manual pause unless this policy's action is to pause. An operator takes
     /// over this policy's pause by stopping the target.
     pub(crate) fn pause(&self) -> Pause {
         let state = self.walk.cycle.state();

@@ -115,7 +115,8 @@ impl ChainWalk<'_> {
     }
 
     /// Judges what the loop does about the policy's symptom, and links the related problems. Returns `None`
-    /// if the policy has no action, or nothing needs to change.
+    /// if the policy has no action, or nothing needs to change. Without a proven symptom,
+    /// `judge_without_symptom` decides.
     fn judge_finding(&self) -> Option<Judgement> {
         let action = self.policy.action.as_ref()?;
         let Some(finding) = self.symptom() else {
@@ -314,7 +315,8 @@ impl ChainWalk<'_> {
         seq.number() + 1 >= self.evaluation.window.cycle.number()
     }
 
-    /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom.
+    /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom: shadow mode, a
+    /// stop, a target that was deleted in its engine, or a calendar.
     pub(super) fn deliberate_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         if let Some(shadow) = self.shadow_obstacle(action) {
@@ -324,8 +326,8 @@ impl ChainWalk<'_> {
             return Some(stop);
         }
         let now = state.now()?;
-        // A member counts as deleted only while an agent's list confirms it. Otherwise it may have returned,
-        // and its symptom is unanswered.
+        // A target that a pattern added counts as deleted only while an agent's list of the engine's objects
+        // confirms that. Otherwise it may have returned, and its symptom is unanswered.
         if let Some(target) = state.genesis().target(&action.target)
             && state.inventory().is_missing_now(target, now) == Some(true)
         {

@@ -110,7 +110,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Names what a page is about: the policy's target, or else the series that have the symptom.
+    /// Names what a page is about: the policy's target, or else the source and the series that have the
+    /// symptom. If there are none of these, it is the policy's name.
     fn thing(&self) -> String {
         if let Some(target) = self.target() {
             return name_target(Some(self.cycle.state().genesis()), target.as_str());
@@ -331,7 +332,8 @@ fn describe_metric(indicator: &Indicator) -> String {
     format!("{statistic} {}", indicator.selector.name)
 }
 
-/// Formats a value or a range for a page, with its decimals cut to two.
+/// Formats a value or a range for a page. Decimals are cut to two, except in a number between -1 and 1 and in
+/// a range without a bound.
 fn describe_value(value: Interval) -> String {
     let shorten = |amount: Quantity| {
         let text = amount.to_string();

@@ -165,7 +165,9 @@ impl HistoryBuilder<'_> {
         entry.why = Some(veto.to_string());
     }
 
-    /// Adds the entry for a change that needs no other context than the newest evaluation.
+    /// Adds the entry for a plan, receipt, effect, operator request, target update or new epoch. Other
+    /// changes add nothing here. `evaluation` is that of the newest control cycle, whose findings explain a
+    /// plan.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the recorder handles or ignores the other changes")]
     pub(crate) fn add_change(&mut self, change: &FoldChange, evaluation: Option<&Evaluation>) {
         match change {
@@ -511,7 +513,8 @@ impl HistoryBuilder<'_> {
     ) {
         let after = self.state.genesis();
         let signed_digest = match completing {
-            // Only a block's last change has a diff, and only that change leads to `after`.
+            // The signed digest is computed from `after`, so it is known only for a block's last change. That
+            // is also the only change with a `diff`.
             Some(OperatorAction::ChangePolicies { targets, sources, times, .. }) if diff.is_some() => {
                 let targets = targets.as_ref().map(|change| &change.targets);
                 Some(requested_change_digest(after, targets, sources.as_deref(), times.as_deref(), before))

@@ -32,7 +32,7 @@ struct Burst {
 impl PossibleBursts {
     /// Updates the pages for possible bursts. A new counter's large first value may be a burst of events on
     /// which a policy should have acted. This schedules a page for each policy that cannot rule that out,
-    /// cancels the pages that are no longer needed, and drops the expired ones.
+    /// cancels the pages that are no longer needed (by clearing their `fault`), and drops the expired ones.
     pub(super) fn update(
         &mut self,
         recorder: &DecisionRecorder,

@@ -12,7 +12,8 @@ use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::TargetId;
 
 /// Merges the pages of each template that has paused as many targets as it may (its "cap"), by making the cap
-/// the cause of its paging symptoms. Returns one fault for each such template.
+/// the cause of its paging symptoms. Returns one fault for each such template, and for each one that is below
+/// its cap again while its merged page is still open.
 pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fault> {
     // The templates that are at their cap, each with the text of its page.
     let mut caps = BTreeMap::from_iter(shared_caps(cycle));

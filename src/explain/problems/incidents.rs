@@ -170,8 +170,8 @@ fn release_independent_faults(
 }
 
 /// Assigns a page to each paging fault that has none. It joins the page of its own incident (all faults of
-/// one policy are one incident) if there is one, or else that of its root cause. Otherwise it gets a new
-/// page.
+/// one policy are one incident) if there is one, or else that of its root cause, unless that page has been
+/// open for `JOINING_TIME`. Otherwise it gets a new page. `listed` has the current problems.
 fn assign_pages(
     tracker: &mut Tracker,
     listed: &BTreeMap<ProblemKey, &Problem>,
@@ -261,7 +261,8 @@ fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: 
     message
 }
 
-/// Returns the warnings that no other problem causes, and that none of the `pages` is about.
+/// Returns a warning for each problem of that severity that `has_lasted`, has no other problem as its cause,
+/// and is not the subject of one of the `pages`. `words` returns a problem's own wording, if it has one.
 pub(super) fn warnings<'a>(
     problems: &[Problem],
     pages: &[Incident],
@@ -337,7 +338,8 @@ fn target_of(subject: &Subject, genesis: Option<&Genesis>) -> Option<TargetId> {
     }
 }
 
-/// Returns why a fault that is no longer listed has ended, if that is not a recovery.
+/// Returns why the fault `key` has ended, if its target or policy was removed (`Removed`), or an operator has
+/// stopped its target (`Paused`). Returns `None` otherwise, and then the fault may have recovered.
 pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Ending> {
     let genesis = state.genesis();
     match &key.subject {

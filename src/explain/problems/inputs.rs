@@ -283,7 +283,8 @@ impl InputActivity {
         if senders.is_empty() { self.sources.iter().collect() } else { senders }
     }
 
-    /// Returns whether an input comes from a periodic source, and none of its sources has exported in `period`.
+    /// Returns whether an input comes from a periodic source, and it is certain that none of its sources has
+    /// exported in `period`.
     pub(crate) fn awaits_export(
         &self,
         input: &Indicator,

@@ -103,8 +103,9 @@ fn about_itself(replica: &str, claim: &Problem) -> Problem {
     Problem { since_ms: claim.since_ms, details: claim.details.clone(), ..problem }
 }
 
-/// Combines the versions of one problem that at least `needed` replicas have reported. A text that fewer than
-/// `needed` of them share is quoted as one replica's claim.
+/// Combines the versions of one problem that at least `needed` replicas have reported. A cause or details
+/// that fewer than `needed` of them share are quoted as one replica's claim. Other texts without such
+/// agreement are dropped.
 fn combine(versions: &[Version<'_>], needed: usize) -> Problem {
     let (_, first) = versions[0];
     let mut problem = Problem::new(first.kind, first.subject.clone(), "");

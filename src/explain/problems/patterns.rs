@@ -167,8 +167,9 @@ fn match_text<'a>(template: &'a str, text: &str, values: &mut BTreeMap<&'a str, 
     Some(())
 }
 
-/// Drops the faults of pattern members whose objects were deleted in their engine. It also delays the fault
-/// of an unreadable member, until its agent's next list of objects can show whether it was deleted.
+/// Drops the faults of pattern members whose objects were deleted in their engine, except for an operator's
+/// stop. It also delays the fault of an unreadable member, until its agent's next list of objects can show
+/// whether it was deleted.
 pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &ReplicatedState) {
     if state.genesis().patterns().is_empty() {
         return;

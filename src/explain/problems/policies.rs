@@ -35,7 +35,8 @@ impl Review<'_> {
     }
 
     /// Returns the health input for a good reading, with how long readings must stay good to count as a
-    /// recovery. `longest_hold` is how long a sample's value is carried forward without a new one.
+    /// recovery. `longest_hold` is how long a sample's value is carried forward without a new one. Returns
+    /// `NO_NEWS` just after the process has started.
     fn good(self, policy: &PolicyReview<'_>) -> Input {
         let Parameters { longest_hold, window, .. } = *self.parameters;
         // A new process may not have received every sender's export yet.
@@ -101,9 +102,10 @@ impl Review<'_> {
         }
     }
 
-    /// Returns whether the page for a policy's own symptom should be open. It is while the readings show the
-    /// symptom, or while the policy keeps its target paused. `readings.is_paging()` means that they have
-    /// shown it for long enough.
+    /// Returns the observation for the page about a policy's own symptom. That page is open while the
+    /// readings show the symptom, or while the policy keeps its target paused. It ends at once if the policy
+    /// is not set to page, or a person has taken over. `readings.is_paging()` means that the readings have
+    /// shown the symptom for long enough.
     pub(super) fn judge_symptom_page(self, policy: &PolicyReview<'_>, readings: Health) -> Observation {
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         let pause = policy.pause();
@@ -123,9 +125,12 @@ impl Review<'_> {
         self.without_symptom(policy, readings).into()
     }
 
-    /// Returns whether the "unanswered" page should be open, which means that the loop can do nothing more
-    /// about a symptom. `readings` is the state of the symptom, `before` is the previous state of this page,
-    /// and `was_blind` is whether the policy lacked data until now.
+    /// Returns the observation for a policy's "unanswered" page, which reports a symptom that the loop cannot
+    /// fix. The observation's input starts or continues that page (`Bad`), counts towards its end (`Good`),
+    /// ends it at once (`Gone`), or shows nothing new (`Unknown`).
+    ///
+    /// `readings` is whether, and since when, the policy's readings show the symptom. `before` is the
+    /// previous state of this page, and `was_blind` is whether the policy lacked data until now.
     pub(super) fn judge_unanswered_page(
         self,
         policy: &PolicyReview<'_>,
@@ -148,11 +153,12 @@ impl Review<'_> {
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         match verdict {
             Some(Verdict::Unanswered | Verdict::Exhausted) => unanswered(),
-            // Every plan is uncertified for a moment.
+            // Every plan waits briefly for its certificate, so this is listed only if the wait lasts.
             Some(Verdict::Uncertified) => unanswered().shown_after(super::progress_limit(self.parameters)),
             // The readings show the symptom, but gaps keep the detector from reporting it.
             Some(Verdict::Pending) if is_shown => unanswered(),
-            // Another attempt does not end an open page. Only the end of the symptom does.
+            // The loop is responding. That cancels a page that is not due yet, but does not end an open one:
+            // only the end of the symptom does.
             Some(Verdict::InProgress) if before.is_paging() => unanswered(),
             Some(Verdict::InProgress) => Input::Good { lasts: Millis::ZERO }.into(),
             // People have chosen not to act. That starts no page, but does not end an open one either.
@@ -160,12 +166,15 @@ impl Review<'_> {
                 Input::Bad { age: Millis::ZERO, page_after: None }.into()
             }
             Some(Verdict::Held) => self.recovered(policy).into(),
-            // Losing the data of an unanswered symptom must not keep it from paging.
+            // The symptom was unanswered, and then its data was lost. The delay keeps running, so that the
+            // loss cannot prevent the page. A new process (not `is_warm`) may only lack its first samples.
             Some(Verdict::Blind { would_act: true }) if before != Health::Healthy && self.is_warm() => {
                 Input::Unknown { page_after }.into()
             }
-            // The target is in a state that needs no further answer, such as paused.
+            // The symptom lasts, but there is no verdict, because nothing is left to change. For example, the
+            // target is already paused.
             None if matches!(policy.evidence, Evidence::Found { .. }) => self.recovered(policy).into(),
+            // The verdict shows nothing about a response, so the readings decide whether the page ends.
             Some(Verdict::Pending | Verdict::Unchanged | Verdict::Blind { .. } | Verdict::NoData) | None => {
                 self.without_symptom(policy, readings).into()
             }
@@ -189,9 +198,12 @@ impl Review<'_> {
         }
     }
 
-    /// Returns whether a policy's missing data should page, only be listed, or count as recovered. It pages
-    /// only if the policy would act on a symptom that the loss may hide. `before` is this page's previous
-    /// state.
+    /// Returns the observation for a policy's missing-data page, whose previous state is `before`:
+    ///
+    /// - The policy has its data: that counts towards a recovery.
+    /// - The loss may hide a symptom on which the policy would act: it pages after a delay.
+    /// - Any other loss starts no page. It keeps an open page open while the policy still needs the data, and
+    ///   otherwise ends that page and is only listed.
     pub(super) fn judge_missing_data_page(self, policy: &PolicyReview<'_>, before: Health) -> Observation {
         let brief_period = self.parameters.window.times(BRIEF_WINDOWS);
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
@@ -208,11 +220,12 @@ impl Review<'_> {
         };
         let kind =
             if judgement.verdict == Verdict::NoData { ProblemKind::NoData } else { ProblemKind::PolicyBlind };
-        // After a temporary hold, such as a freeze, the policy acts again. Shadow mode or a stop ends the
-        // page.
+        // A policy under a temporary hold, such as a freeze, will act again and so needs its data. One in
+        // shadow mode or with a stopped target does not, and only then is `release()` `Some`.
         let still_needs_data = || policy.would_respond() || (policy.is_held() && policy.release().is_none());
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             // A new process starts no page, because it may only lack the samples of its first minutes.
+            // `judgement.hold` is an expression's `for` time, before which the policy could not have fired.
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
         } else if before.is_paging() && still_needs_data() {
@@ -222,7 +235,8 @@ impl Review<'_> {
             // This loss calls for no page, so it is only listed.
             Input::Gone
         };
-        // The reason to report if this input ends an open page.
+        // The reason to report if this input ends an open page. Without shadow mode or a stop, the policy has
+        // nothing left to do, as when its target is paused.
         let ending = policy.release().unwrap_or(Ending::Paused);
         Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
     }
@@ -239,8 +253,9 @@ impl Review<'_> {
         }
     }
 
-    /// Judges a policy whose sender has ended its series, for each of the `POLICY_KINDS`. Only its pause can
-    /// still page.
+    /// Returns the observations for a policy whose sender has ended its series, in the order of
+    /// `POLICY_KINDS`: its symptom, the lack of an answer, and missing data. All three pages end, except that
+    /// the symptom's can stay open while the policy keeps its target paused.
     pub(super) fn ended(self, policy: &PolicyReview<'_>) -> [Observation; 3] {
         let gone = || Observation::gone(Ending::Removed);
         let symptom = if policy.pause() == Pause::ByPolicy {

@@ -10,7 +10,8 @@ use quorate_knowledge::{
 };
 
 /// Returns a fault for each temporary change from a proposal that should have been rolled back by now. No
-/// other problem would page for these. `dropped` has, by target, why its agent recently dropped a plan.
+/// other problem would page for these. Stopped targets and rollbacks that a veto delays are left out.
+/// `dropped` has, by target, why its agent recently dropped a plan.
 pub(super) fn overdue_rollbacks(
     state: &ReplicatedState,
     dropped: &BTreeMap<String, String>,

@@ -169,7 +169,8 @@ fn line_details(causes: &[&Problem], consequences: &[&Problem], now: UnixMillis)
     details
 }
 
-/// Returns the headline of one problem, or of several of one kind.
+/// Returns the headline of one problem, or of several of one kind. `problems` must have one element or at
+/// least three, because two would end in "and 0 more".
 fn group_headline(problems: &[&Problem], now: UnixMillis) -> String {
     let [first, second, rest @ ..] = problems else { return problems[0].headline(Some(now)) };
     // "1 more" would be no shorter than the name.

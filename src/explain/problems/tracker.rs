@@ -82,9 +82,14 @@ impl Tracker {
         self.entries.get(key).map_or(Health::Healthy, |entry| entry.health)
     }
 
-    /// Updates the health of `key` from an observation. Returns a fault that should be listed without paging,
-    /// or `None` if there is no fault or it pages. `is_fresh` is whether this process has enough data of its
-    /// own to confirm a page that was restored from a backup.
+    /// Updates the health of `key` from an observation, and returns the fault to list without paging:
+    ///
+    /// - If `key` is healthy afterwards: the observation's own fault, if it has one.
+    /// - If the input is `Bad`, but `key` does not page yet: the stored fault, if there is one.
+    /// - Otherwise `None`: `key` pages, or it is unhealthy and the input is not `Bad`.
+    ///
+    /// `is_fresh` is whether this process has enough data of its own to confirm a page that was restored from
+    /// a backup.
     pub(super) fn observe(
         &mut self,
         key: &ProblemKey,
@@ -95,7 +100,8 @@ impl Tracker {
         let Observation { input, fault, ending } = observation;
         let before = self.health(key);
         // One policy can cover many pipelines. If another fails while the first recovers, the old page ends
-        // now, and the next review opens a new one.
+        // now, and the next review opens a new one. `words.thing` is the name of what is broken, such as
+        // "Airflow DAG etl", and serves here as the pipeline's identity.
         let is_other_pipeline = before.is_recovering()
             && key.kind == ProblemKind::Symptom
             && fault.as_ref().is_some_and(|fault| fault.words.thing != self.entries[key].fault.words.thing);
@@ -148,7 +154,8 @@ impl Tracker {
         entry.fault = fault;
     }
 
-    /// Removes an entry that has become healthy, and records why its page has ended, if it had one.
+    /// Removes an entry that has become healthy, and records why its page has ended, if it had one. That
+    /// reason is `ending`, except that `Recovered` may be replaced by a more precise one.
     fn remove(&mut self, key: &ProblemKey, ending: Ending) {
         let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) else { return };
         // It is no recovery if the policy pages for another reason, or if a pause was merely lifted.

@@ -359,8 +359,8 @@ impl ProblemWatch {
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
     }
 
-    /// Advances the paging state of the faults that are present at this moment, and of the tracked ones that
-    /// are no longer among `faults`. `state` is `None` while the replica has none.
+    /// Advances the paging state of each of `faults` that may page, except those of policies, and of each
+    /// tracked fault that is no longer among them. `state` is `None` while the replica has none.
     fn track_components(&mut self, faults: &[Fault], state: Option<&ReplicatedState>, now: Moment) {
         let mut absent = BTreeSet::from_iter(self.memory.faults.entries.keys().cloned());
         for fault in faults.iter().filter(|fault| fault.may_page) {
@@ -446,7 +446,7 @@ impl ProblemWatch {
 impl PagingMemory {
     /// Updates a policy's three possible pages: for its symptom, for the loop's lack of an answer, and for
     /// missing data. `burst` is a due page for a possible burst of events. Returns the faults to list without
-    /// paging.
+    /// paging. `name` is the policy's.
     fn follow_policy(
         &mut self,
         name: &str,
