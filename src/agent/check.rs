@@ -111,7 +111,8 @@ fn check_state_directory(
     }
 }
 
-/// Reports patterns that match nothing, and an agent that has no target at all.
+/// Adds a failure to `results` if the agent has no target at all, and a warning for each configured name
+/// pattern that matches no target. `results` must already have the `Binding` check of each target.
 fn check_selection(
     listed: &ListedTargets,
     targets: &impl TargetProvider,

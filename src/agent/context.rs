@@ -183,8 +183,8 @@ impl AgentContext {
         self.event_sink.emit(target, event).await
     }
 
-    /// Emits events for the faulty responses in one round of requests to the replicas. Returns the number of
-    /// those responses that no honest replica would send.
+    /// Emits events for the faulty responses in one round of requests to the replicas, but not for every
+    /// repeat of a fault. Returns the number of those responses that no honest replica would send.
     pub(crate) async fn emit_faults<T>(&self, round: &RequestRoundResult<T>) -> Result<u64, AgentError> {
         let mut attacks = 0;
         for (replica, ResponseFault { kind, why }) in &round.faults {

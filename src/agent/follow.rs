@@ -234,8 +234,8 @@ impl HeadFollower {
         });
     }
 
-    /// Stores the latest head of each shard, and returns whether there were any. Halts the agent if two heads
-    /// conflict.
+    /// Stores the newest of `heads` for each shard, and returns whether it stored any. If two heads conflict,
+    /// it stores none and halts the agent.
     fn store_newest_heads(
         &mut self,
         heads: impl Iterator<Item = Certified<Head>>,
@@ -468,8 +468,11 @@ impl HeadResponseValidator<'_> {
         }
     }
 
-    /// Validates a response with the heads of all shards. One invalid head invalidates the whole response.
-    /// Otherwise the replica would count as having responded for a shard for which it sent no valid head.
+    /// Validates a response with the heads of all shards, and returns those that are new to the agent. If
+    /// there are none, the result shows whether the replica lags behind.
+    ///
+    /// One invalid head invalidates the whole response. Otherwise the replica would count as having responded
+    /// for a shard for which it sent no valid head.
     fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadValidation<CertifiedHeads> {
         let mut new_heads = Vec::new();
         let mut result_without_news = HeadValidation::NoNews;

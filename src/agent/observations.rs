@@ -66,7 +66,8 @@ impl Observations {
         }
     }
 
-    /// Reports an engine's error to the replicas, until the failed step succeeds or a later plan is finished.
+    /// Stores an engine's error, which is then reported to the replicas until the failed step succeeds or a
+    /// later plan is finished. A read error is ignored while the error of a change is stored.
     pub(crate) fn record_error(&self, target: &TargetId, step: FailedStep, error: EngineError) {
         let mut latest = self.lock();
         // A read error must not replace the reason why a change failed, because the next good read would

@@ -470,9 +470,9 @@ impl AgentReplicaClient {
         responses.into_iter().flatten().collect()
     }
 
-    /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have responded, or all replicas
-    /// that are not in backoff have responded. `admit` validates the heads of each response against the
-    /// request that the response answers.
+    /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have sent a valid response, or
+    /// all replicas that are not in backoff have responded. `admit` validates the heads of each response
+    /// against the request that the response answers.
     pub(crate) async fn poll_heads<T>(
         &self,
         pending: &mut PendingHeadRequests,
@@ -562,7 +562,7 @@ impl AgentReplicaClient {
     }
 
     /// Fetches the plan with this sequence number and digest. Returns as soon as one replica sends a copy
-    /// that `verify` accepts.
+    /// that `verify` accepts. If none does, the result has only the replicas' faults.
     pub(crate) async fn fetch_plan<T>(
         &self,
         target: &TargetId,

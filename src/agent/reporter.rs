@@ -64,8 +64,8 @@ async fn send_in_batches(context: &AgentContext, targets: &[TargetId]) -> bool {
             is_accepted = false;
             continue;
         };
-        // A replica submits a report to consensus only if every entry is new to it, so send each one a
-        // report of just those entries.
+        // A replica submits a report to consensus only if every entry is new to it, so each replica's list of
+        // new targets becomes a report of its own, which again goes to all replicas.
         for new_targets in new_targets_by_replica {
             is_accepted &= send_observations(context, &new_targets).await.is_some();
         }

@@ -107,7 +107,8 @@ impl RosterTask<'_> {
 
     /// Fetches a shard's roster (its targets' owners and agent keys), saves it, and shares it with the
     /// workers. `digest` and `targets` come from the shard's head. Returns false if the replicas did not
-    /// confirm the roster.
+    /// confirm a roster with all of `targets`. Replicas that are too old to serve rosters count as a success,
+    /// and any previous roster stays in effect.
     async fn fetch(
         &mut self,
         shard: Shard,

@@ -245,7 +245,8 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Reads the target's state, and keeps the engine permit for the change that may follow. Returns `None`
-    /// if the target cannot be read right now.
+    /// if the target's circuit breaker is backing off, the wait for a permit is interrupted, or the read
+    /// fails. `plan` gives the kind of state to read.
     async fn read_target_state(
         &mut self,
         plan: &Certified<Plan>,

@@ -48,7 +48,9 @@ pub(super) async fn fetch_targets(
     }
 }
 
-/// Adds a result for each replica. Returns the newest head of each shard if f + 1 replicas sent valid heads.
+/// Asks each replica for its heads, and adds a result for each. Returns the newest head of each shard. Adds a
+/// failure and returns `None` if fewer than f + 1 replicas sent valid heads, or two heads contradict each
+/// other.
 async fn fetch_heads(
     replicas: &AgentReplicaClient,
     roots: &mut Roots,

@@ -72,9 +72,9 @@ impl<A: Actuator> TargetRead<A> {
         Some(read.map(drop))
     }
 
-    /// Reads the target, and tries a change as a dry run if its actuator can. `failures` counts the
-    /// consecutive failures of its engine. An actuator needs a plan even for a read, so `self.probe` is a
-    /// placeholder.
+    /// Reads the target, and tries a change as a dry run if its actuator can. A target for retries or
+    /// notifications has no state, and is skipped. `failures` counts the consecutive failures of its engine.
+    /// An actuator needs a plan even for a read, so `self.probe` is a placeholder.
     async fn check(&self, failures: &watch::Sender<u32>) -> CheckResult {
         let Self { actuator, engine, probe } = self;
         let passed = |detail: &str| CheckResult::passed(CheckKind::Read, &probe.target, detail);

@@ -281,7 +281,8 @@ impl TargetSelector {
 }
 
 /// Checks that the `kubernetes` setting of a target table is a valid object name, with a sample value in
-/// place of each placeholder. `has_cluster` is whether the engine has the settings to connect to Kubernetes.
+/// place of each placeholder. A name with `{target}` is not checked. Fails unless `has_cluster`, which is
+/// whether the engine has the settings to connect to Kubernetes.
 fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), KubernetesKeyError> {
     if !has_cluster {
         return Err(KubernetesKeyError::NoCluster);

@@ -96,8 +96,8 @@ impl TargetPattern {
         let mut usable_labels = labels.clone();
         // `.` and `..` could escape their path segment.
         usable_labels.retain(|key, value| self.has_placeholder(key) && !matches!(value.as_str(), "." | ".."));
-        // A placeholder cannot match `/`, so a name with such a label matches only once the label is
-        // substituted.
+        // A placeholder cannot match `/`. If a label's value contains one, the target's name matches only
+        // after that value has replaced the placeholder in the pattern.
         let mut values = self
             .captures(target)
             .or_else(|| match_segments(&self.substitute(&usable_labels), target.as_str()))?;

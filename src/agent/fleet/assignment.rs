@@ -144,8 +144,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Some(AgentEvent::Serving { targets, others, unmatched }.into())
     }
 
-    /// Forgets a target whose worker has exited, and deletes its state if it is a retired member. Returns a warning if that
-    /// fails.
+    /// Forgets a target whose worker has exited, and deletes its state file if a pattern had added it and no
+    /// head lists it any more. Returns a warning if the deletion fails.
     fn forget(&mut self, target: TargetId) -> Option<TargetEvent> {
         self.served.remove(&target);
         self.context.status.remove_target(&target);

@@ -44,6 +44,7 @@ pub(super) enum ChangeTiming {
 
 impl<A: Actuator> TargetWorker<A> {
     /// Refuses a plan with a receipt. `observed` is the target's state, if the caller has just read it.
+    /// Otherwise the target is read here, and if that fails, the plan is left for a later round.
     pub(super) async fn refuse_plan(
         &mut self,
         plan: Certified<Plan>,
@@ -146,8 +147,10 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Reads the target back after a pending change, and creates the receipt. Does nothing if no change is
-    /// pending. While the target shows its previous state, the read is repeated for up to `period`. `timing`
-    /// describes how the change was written, which decides whether an unexpected state is the agent's fault.
+    /// pending. While the target shows its previous state, the read is repeated for up to `period`. There is
+    /// no receipt yet if the engine has not fetched the change, the target cannot be read, or the change must
+    /// be tried again. `timing` describes how the change was written, which decides whether an unexpected
+    /// state is the agent's fault.
     pub(super) async fn read_back_and_finish(
         &mut self,
         timing: ChangeTiming,

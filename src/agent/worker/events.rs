@@ -20,7 +20,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.emit(AgentEvent::Idle { why: idle.to_string() }).await
     }
 
-    /// Emits the event for a verified plan, and saves the plan and the head that references it.
+    /// Emits the event for a verified plan, and saves the plan and the head that references it. Does nothing
+    /// if the worker has no head.
     pub(super) async fn emit_plan_verified(&mut self, plan: &Certified<Plan>) -> Result<(), AgentError> {
         let Some(head) = &self.head else { return Ok(()) };
         self.save_root()?;

@@ -127,7 +127,8 @@ impl<A: Actuator> TargetWorker<A> {
         Some((mark.plan.clone(), mark.expected_idle_state()?))
     }
 
-    /// Creates a receipt for a target that someone else has changed since `plan` left it in the state `expected`.
+    /// Creates a receipt for a target that someone else has changed since `plan` left it in the state
+    /// `expected`. Does nothing unless a new read confirms that change.
     async fn record_external_change(
         &mut self,
         plan: Certified<Plan>,

@@ -58,7 +58,8 @@ enum PremiseCheck {
 impl<A: Actuator> TargetWorker<A> {
     /// Checks that a plan's premise (the reason for which it was made) still holds, and returns whether the
     /// plan may be applied now. Drops the plan if the premise has gone, and postpones it if the engine cannot
-    /// answer. `state` is the target's state, which was just read.
+    /// answer. After `MAX_RETRIES` postponements it refuses the plan, unless all that is unknown is who
+    /// paused the target. `state` is the target's state, which was just read.
     pub(super) async fn confirm_premise(
         &mut self,
         plan: Certified<Plan>,

@@ -70,8 +70,10 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(self.trust.target)
     }
 
-    /// Performs the steps returned by the decision logic until none are left. Each step is decided against
-    /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
+    /// Performs the steps returned by the decision logic, at most `STEPS_PER_ROUND` of them. Fetching a plan,
+    /// reading the target and checking the plan's premise only prepare the next step, and end the round if
+    /// they fail. Any other step ends the round. Each step is decided against the latest head, because an
+    /// operator may stop the target during a read or while it waits for a permit.
     async fn run_steps(&mut self) -> Result<(), AgentError> {
         use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
         // The inputs that earlier steps have gathered: the fetched plan's envelope, and the target's state.
@@ -270,7 +272,8 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Creates a receipt that refuses the current plan because the quorum signed conflicting documents. The
-    /// recorded progress of that plan is unchanged.
+    /// recorded progress of that plan is unchanged. Creates none if there is no plan, its change is pending,
+    /// or the target cannot be read.
     async fn create_contradiction_receipt(&mut self) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan().cloned() else { return Ok(()) };
         // A change that has not been read back has no known outcome yet, so it gets no receipt.

@@ -123,7 +123,8 @@ impl AirflowListCache {
         finished.target_state(name, target)
     }
 
-    /// Continues `scan` to the last page. Retries a page until the scan has had `MAX_PAGE_ATTEMPTS` failures.
+    /// Continues `scan` to the last page. Fails once the same page has failed `MAX_PAGE_ATTEMPTS` times in a
+    /// row.
     async fn read_remaining_pages(
         &self,
         api: &AirflowApi,
@@ -177,7 +178,9 @@ impl AirflowListCache {
 }
 
 impl FinishedScan {
-    /// Returns the state that the scan found for the DAG or pool `name`, or an error that explains its absence.
+    /// Returns the state that the scan found for the DAG or pool `name`, or an error that explains its
+    /// absence. The result is `Ok` without a state if the scan may have skipped it. `target` describes it in
+    /// errors.
     fn target_state(&self, name: &str, target: &AirflowTarget) -> Result<ListedTargetState, ActuatorError> {
         let Self { scan, error } = self;
         let problem = match (scan.states.get(name), error) {

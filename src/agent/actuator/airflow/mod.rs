@@ -385,6 +385,7 @@ impl AirflowActuator {
     /// Adds the number of tasks that were already retried to `error`, which occurred while clearing the DAG
     /// run `run`. The number is queried from Airflow, because a request that got no response may still have
     /// been executed. If that query fails too, only the tasks of the runs cleared earlier are counted.
+    /// `failed` has all tasks that were to be retried. If none was, `error` is returned unchanged.
     async fn partial_retry_error(
         &self,
         dag: &str,

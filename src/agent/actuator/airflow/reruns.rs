@@ -88,8 +88,9 @@ pub(super) async fn list_runs_to_rerun(
     Ok(to_rerun)
 }
 
-/// Returns whether a task of `run` was tried before the run was last queued, which shows that it has been cleared.
-/// A task's own retries all come after that time.
+/// Returns whether a task of `run` was tried before the run was last queued, which shows that it has been
+/// cleared. A task's own retries all come after that time. Only the 100 tasks with the most tries are
+/// checked, and the earlier tries of at most `MAX_TASK_HISTORIES` of them.
 async fn has_tries_before_clear(api: &AirflowApi, dag: &str, run: &DagRun) -> Result<bool, ActuatorError> {
     let doing = format!("read the tasks of run {} of Airflow DAG {dag}", run.dag_run_id);
     let is_before_clear =

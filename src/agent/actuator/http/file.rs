@@ -510,7 +510,7 @@ impl HttpFileValidator<'_> {
     }
 
     /// Parses a body, and chooses its escaping by the `Content-Type` in `headers`. Without that header, the
-    /// body must be JSON, and the header is added.
+    /// body must be JSON, and the header is added. A JSON body is checked with `samples` in its placeholders.
     fn parse_body(
         &self,
         text: &Spanned<String>,

@@ -99,7 +99,8 @@ impl ListCache {
 }
 
 impl Snapshot {
-    /// Adds the state of each object in `collection` to the snapshot, page by page.
+    /// Adds the states of the objects in `collection` to the snapshot, from at most `MAX_PAGES` pages.
+    /// `control` selects the state: the number of replicas, or whether the object is suspended.
     async fn read_pages(
         &mut self,
         api: &KubernetesApi,
