@@ -136,8 +136,8 @@ pub(crate) struct ControlTask {
 }
 
 impl ControlTask {
-    /// Replays the recovered journal, then runs until it is stopped. `http` is the address to report in the
-    /// ready event.
+    /// Replays the recovered journal, then runs until it is stopped, the epoch ends or it cannot continue,
+    /// and returns that reason. `http` is the address to report in the ready event.
     pub(crate) async fn run(
         cycle: Cycle,
         feed: Feed,
@@ -264,8 +264,9 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Updates the status of the sources, and signs and submits this replica's report of a closed window.
-    /// `closed` is `None` if the monitor had already closed the window.
+    /// Updates the status of the sources, and signs and submits this replica's report of a closed window. The
+    /// driver may withhold the report, for example while the clock is wrong. `closed` is `None` if the
+    /// monitor had already closed the window, and then nothing happens.
     fn report_window(&mut self, closed: Option<WindowResult>) {
         let Some(closed) = closed else { return };
         self.status_builder.update_sources(&self.windows.ingest_counts(), self.windows.catalog());

@@ -110,7 +110,8 @@ impl AgentActivityState {
         (now.since(reported_at) < SILENCE_TIMEOUT).then_some(key)
     }
 
-    /// Returns, for each agent, the bound targets that it is silent about or cannot read while another agent can.
+    /// Returns, by agent key, the targets that the agent fails to serve while another agent does: it is bound
+    /// to them, but has gone silent or cannot read them. A target without a working agent is left out.
     fn targets_by_failing_agent<'a>(
         &self,
         state: &'a ReplicatedState,
@@ -133,7 +134,8 @@ impl AgentActivityState {
         failing
     }
 
-    /// Returns the fault for an agent that fails for these `targets`. Its subject is the first of them.
+    /// Returns the fault of the agent with this `key`, which is silent or cannot read `targets`. The fault's
+    /// subject is the first target, so `targets` must not be empty.
     fn agent_fault(&self, key: KeyId, targets: &[&TargetId], now: UnixMillis) -> Fault {
         let is_silent = self.is_silent(key, now);
         let failure = if is_silent { "does not report" } else { "cannot read" };

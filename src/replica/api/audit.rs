@@ -47,7 +47,8 @@ struct AuditQuery {
     after: Option<String>,
 }
 
-/// Serves one page of the stored documents of one kind.
+/// Serves one page of the stored plans, operator requests or receipts, as the path selects. The query's
+/// `after` is the `next` cursor of the previous page.
 async fn get_documents(
     sources: OnCallSources,
     path: Result<Path<String>, PathRejection>,

@@ -49,7 +49,8 @@ struct HeadsQuery {
 }
 
 /// Serves the heads that are newer than the client's, waiting up to `wait` seconds for one. The request also
-/// shows that its agent is alive, and which rules it supports.
+/// shows which rules its agent supports, and counts as a sign of life from an agent that sends no state
+/// reports.
 async fn get_heads(
     State(api): State<AgentApi>,
     headers: HeaderMap,

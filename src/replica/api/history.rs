@@ -61,8 +61,8 @@ struct HistoryQuery {
     limit: Option<usize>,
 }
 
-/// Serves one page of history from the database. If that fails, it serves the entries in memory and states
-/// which period is missing.
+/// Serves one page of history from the database. If there is none, or it cannot be read, this serves the
+/// entries in memory. The response states which parts of the requested period are missing.
 async fn get_history(
     State(api): State<AgentApi>,
     sources: OnCallSources,

@@ -95,7 +95,8 @@ struct QueuedRequestResponse {
 }
 
 /// Verifies an operator's request and queues it for consensus, unless it already has an outcome or the
-/// committed state rejects it.
+/// committed state rejects it. A request that was already ordered gets its outcome, or "queued" if this
+/// replica does not have that outcome.
 #[tracing::instrument(target = LOG_TARGET, name = "operator request", skip_all)]
 async fn post_operator_request(
     State(api): State<AgentApi>,

@@ -56,7 +56,8 @@ async fn get_outdated_agents(
     Ok(Json(outdated))
 }
 
-/// Returns the active agents that do not support `rules`, with all their targets.
+/// Returns the targets of the active agents that do not support `rules`, and whether one such agent has sent
+/// no name. The result is `complete` once this replica has run long enough to have seen every active agent.
 pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgents {
     // Every agent supports these rules, so the empty answer is complete.
     if !rules.requires_upgraded_agents() {

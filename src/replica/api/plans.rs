@@ -90,6 +90,8 @@ enum PlansUnavailable {
 
 /// Serves one page of a target's plans, after waiting up to `wait` seconds for one above `after`. It reads
 /// the database only if some plans are not in memory. If the page is still incomplete, the response says so.
+/// As an exception, a request with only `after` gets just plan `after + 1` if that is in memory and the rest
+/// of the page is not.
 async fn get_plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
@@ -128,7 +130,8 @@ async fn get_plans(
     Ok((header, Json(PlanPage { plans, unavailable })).into_response())
 }
 
-/// Returns the target's plans that are in memory, or `None` to keep waiting until it has one above `after`.
+/// Returns the target's plans that are in memory, or `UnknownTarget`. Returns `None`, to keep waiting, until
+/// the target has a plan with a sequence number above `after`.
 fn find_plans_in_feed(feed: &Feed, target: &TargetId, after: CycleNumber) -> Option<FeedPlans> {
     // Do not long-poll for an unknown target.
     let Some(plans) = feed.plans(target) else { return Some(FeedPlans::UnknownTarget) };

@@ -99,8 +99,9 @@ struct CheckedReceipt {
     counter_conflict: Option<ApiError>,
 }
 
-/// Verifies a receipt against the keys bound to its target, and checks its counter against replays. If the
-/// verification fails, the error comes with its label for the metric of refused documents.
+/// Verifies a receipt against the keys bound to its target, and checks its counter against replays. A replay
+/// still gives `Ok`, with `counter_conflict` set. If the verification fails, the error comes with its label
+/// for the metric of refused documents.
 fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<CheckedReceipt, (&'static str, ApiError)> {
     let target =
         claimed_target(envelope).map_err(|error| (rejection_label(&error), rejection_error(&error, None)))?;

@@ -95,7 +95,8 @@ impl RequestLog {
     }
 }
 
-/// Returns the outcome of an operator's request, if `change` logs or refuses one.
+/// Returns the outcome of an operator's request, if `change` logs or refuses one. Returns `None` for the
+/// refusal of a duplicate, or of a request whose digest is unknown.
 fn outcome_of(change: &FoldChange, height: Height) -> Option<RequestOutcome> {
     if let FoldChange::OperatorRequestLogged { request, heads } = change {
         let heads = heads.iter().map(|(shard, number)| HeadMark { shard: *shard, number: *number });

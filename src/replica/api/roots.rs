@@ -138,9 +138,14 @@ impl ClosedEpoch {
     }
 }
 
-/// Accepts a root for the next epoch. This replica co-signs it, or queues it for consensus once a quorum of
-/// replicas has signed. Two kinds are special: a standby root, which is stored for later use, and a recovery
-/// root, which restarts a cluster that has lost its quorum.
+/// Accepts a root for the next epoch. The response's status shows what happened:
+///
+/// - `committed`: the root is already in force.
+/// - `accepted`: too few replicas have signed it, so it is returned with this replica's signature.
+/// - `queued`: it was passed to consensus.
+///
+/// Two kinds of root are special. A standby root is stored for later use. A recovery root restarts a cluster
+/// that has lost its quorum, so it bypasses consensus, although its status is `queued`.
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn post_root(
     State(api): State<AgentApi>,

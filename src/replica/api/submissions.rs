@@ -208,7 +208,9 @@ impl Submitter {
     }
 
     /// Reserves a slot in the signer's quota, passes the command to the control task, and waits until
-    /// consensus has accepted it. If that fails, the slot is released.
+    /// consensus has accepted it. If that fails, the slot is released. A command that was recently committed
+    /// returns `Ok` at once. `class` is the command's priority in consensus, which a large operator request
+    /// loses.
     async fn enqueue(
         &self,
         queue: &mpsc::Sender<CommandSubmission>,

@@ -101,7 +101,8 @@ fn is_selected(policy: &Policy, name: &str) -> bool {
         || policy.action.as_ref().is_some_and(|action| action.target.as_str() == name)
 }
 
-/// Checks that a policy or target in force has this name, and suggests a similar one otherwise.
+/// Checks that a policy, template or target in force has this name. Otherwise the error explains that it is
+/// no member of a pattern that it fits, or suggests a similar name.
 pub(super) fn check_name(genesis: &Genesis, name: &str) -> Result<(), ApiError> {
     let known = || {
         let policies = genesis.declarations().map(|(policy, _)| policy.name.as_str());
@@ -123,7 +124,8 @@ pub(super) fn check_name(genesis: &Genesis, name: &str) -> Result<(), ApiError> 
     Err(ApiError::NotFound(format!("no policy or target is named {name:?}{suggestion}")))
 }
 
-/// Reads one page of the explanations that were recorded for `name` at the time `at`.
+/// Reads one page of the explanations that were recorded for the policy or target `name` at the time `at`.
+/// `after` is the last policy of the previous page, and is empty for the first page.
 async fn explain_past(
     sources: &OnCallSources,
     genesis: &Genesis,

@@ -109,7 +109,8 @@ impl ReplicaEventEmitter {
         });
     }
 
-    /// Emits an event for a change that operators signed. A change of the members of patterns is only logged.
+    /// Emits an event for a change that operators signed. A change that only adds or retires members of
+    /// patterns gets a log line instead.
     fn record_policy_change(&mut self, change: &PolicyChange) {
         if !change.is_signed() {
             return tracing::info!(target: LOG_TARGET,

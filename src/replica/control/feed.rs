@@ -38,7 +38,8 @@ impl FeedPublisher {
         self.publish(|feed| feed.inherit(previous));
     }
 
-    /// Applies a block's changes. `state` is the state after that block.
+    /// Updates the served plans and targets from a block's logged plans and policy changes. `state` is the
+    /// state after that block.
     pub(super) fn apply_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
         let is_reconfigured = changes.iter().any(|change| matches!(change, FoldChange::PoliciesChanged(_)));
         let has_new_plan = changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_)));

@@ -48,7 +48,8 @@ impl OnCallRecorder {
     }
 
     /// Builds a block's history entries and reasons for the database, and keeps the entries in memory. It
-    /// also schedules a review of the policies, and posts the entries to chat.
+    /// also schedules a review of the policies if the block calls for one. Unless the block is being
+    /// replayed, it posts the entries to chat.
     pub(super) fn record_block(
         &mut self,
         cycle: &Cycle,

@@ -160,8 +160,8 @@ impl ProblemState {
         self.entries.extend(entries.into_iter().take(capacity));
     }
 
-    /// Posts a block's history entries to chat, if they are of a kind that people should see. Shadow plans
-    /// are posted only if the settings ask for them.
+    /// Posts those of a block's history entries to chat that are recent, and of a kind that people should
+    /// see. Shadow plans are posted only if the settings ask for them.
     pub(super) fn post_entries(&self, entries: &[HistoryEntry], genesis: &Genesis) {
         let is_wanted = |entry: &&HistoryEntry| {
             self.settings.webhook_shadow_plans || entry.kind != HistoryKind::ShadowPlan
@@ -262,7 +262,8 @@ fn assess(
     }
 }
 
-/// Returns a history entry for each page that has started or ended between `previous` and `current`.
+/// Returns a history entry for each page that has started or ended between `previous` and `current`, except
+/// for outages and for problems that only this replica can observe.
 fn entries_for_changed_pages(
     previous: &BTreeMap<ProblemKey, Problem>,
     current: &BTreeMap<ProblemKey, Problem>,

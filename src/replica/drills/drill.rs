@@ -76,8 +76,9 @@ impl LocalDrill {
         }
     }
 
-    /// Updates the measurements and checks whether the drill must end. `elapsed` is the monotonic time since
-    /// its start. `logged_drill` is the drill that is running according to the log.
+    /// Updates the drill's measurements, and marks it as over if its time is up, the log no longer has it, or
+    /// the rest of the cluster is failing. `elapsed` is the monotonic time since its start. `logged_drill` is
+    /// the drill that is running according to the log.
     pub(crate) fn update(
         &mut self,
         elapsed: Millis,

@@ -165,7 +165,8 @@ impl EpochHistory {
 
     /// Initializes an epoch's journal with the final state of the previous epoch, if the previous journal has
     /// that state. Otherwise the state is later fetched from peers (rule CONS-E3). Returns the record of the
-    /// last report that this replica signed in the previous epoch.
+    /// last report that this replica signed in the previous epoch, or `None` if it has no journal of that
+    /// epoch or the window length has changed. `ended` is that epoch's final state, if it is still in memory.
     fn init_journal(
         &self,
         config: &CycleConfig,
@@ -212,7 +213,7 @@ impl EpochHistory {
     }
 
     /// Returns a reader for the previous epoch, to backfill a database that lacks some of its blocks. Returns
-    /// `None` if this replica did not take part in that epoch.
+    /// `None` if there is no such epoch, or this replica did not take part in it or has no journal of it.
     pub(crate) fn previous_epoch(
         &self,
         genesis: &Genesis,

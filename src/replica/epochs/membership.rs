@@ -70,7 +70,9 @@ impl Participation {
         }
     }
 
-    /// Reads and validates the root, the genesis, the key and the epoch history.
+    /// Reads and validates the root, the genesis, the key and the epoch history. Returns `Member` if the key
+    /// is in the newest known committee, and `Appointed` if only the configured next root lists it. Fails for
+    /// any other key, including one that has left the committee.
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
         let root = read_first_root(config)?;
         let path = config.genesis_file.clone();
@@ -275,7 +277,8 @@ fn read_file_as_utf8(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
 }
 
 /// Returns the keys and addresses of the other replicas in a root file, or `None` if the root does not list
-/// this replica. The root is not verified, because it only shows where to ask for proofs, which are.
+/// this replica. The root is not verified, because it only shows which peers to ask for the proofs that
+/// epochs have ended, and those proofs are verified.
 fn read_peers_from_root(
     path: &PathBuf,
     me: &PublicKey,

@@ -5,7 +5,7 @@ use quorate_config::ReplicaConfig;
 use quorate_store::DatabaseAddress;
 
 /// Returns the errors that startup would report for the root, genesis, key, database URL or a missing
-/// journal.
+/// journal. Of the errors in files, only the first is returned.
 #[must_use]
 pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
     // A missing journal is an error only if this replica has already run in the epoch.

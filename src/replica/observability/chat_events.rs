@@ -13,7 +13,7 @@ use quorate_types::{Millis, TargetId, UnixMillis};
 /// The age, beyond three windows, at which a block is old: the replica is catching up.
 const MAX_EVENT_AGE: Millis = Millis::from_secs(60);
 
-/// Returns the event for an entry, or `None` if the entry is not worth a message.
+/// Returns the chat event for a history entry, or `None` if the entry is too old or not worth a message.
 pub(crate) fn for_entry(entry: &HistoryEntry, genesis: &Genesis, now: UnixMillis) -> Option<Event> {
     // An old entry means that the replica is catching up, and must not post it.
     let max_age = genesis.parameters.window.times(3).plus(MAX_EVENT_AGE);

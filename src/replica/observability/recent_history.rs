@@ -39,7 +39,7 @@ impl RecentHistory {
     }
 
     /// Adds a block's entries, evicts the oldest beyond the size limit, and updates the requests of pending
-    /// policy changes. `state` is the state after that block.
+    /// policy changes. `state` is the state after that block. A block that was already added is ignored.
     pub(crate) fn add_block(&self, folded: &FoldedBlock, entries: &[HistoryEntry], state: &ReplicatedState) {
         let mut contents = self.lock();
         let height = folded.block.height();

@@ -119,8 +119,9 @@ async fn bind(addresses: &[SocketAddr], mut stop: watch::Receiver<bool>) -> Opti
     }
 }
 
-/// Returns the published address if it is an IP address, and then its port on all interfaces, because the
-/// address may belong to a NAT gateway or a load balancer.
+/// Returns the addresses to try for the `published` API address, in order: that address if it is an IP
+/// address, and then its port on all interfaces, because the address may belong to a NAT gateway or a load
+/// balancer. A loopback address or `localhost` gives only the loopback address.
 fn listen_addresses(published: &str) -> Vec<SocketAddr> {
     let (host, port) = published.rsplit_once(':').unwrap_or_default();
     let hosts: Vec<IpAddr> = match published.parse().map(|address: SocketAddr| address.ip()) {
@@ -135,8 +136,9 @@ fn listen_addresses(published: &str) -> Vec<SocketAddr> {
     hosts.into_iter().map(|ip| SocketAddr::new(ip, port.parse().unwrap_or_default())).collect()
 }
 
-/// Returns the role of a key in the committed state. An unknown key is denied as `NotYetKnown` while this
-/// replica is behind, because a block that it lacks may add the key.
+/// Returns the role of a key in the committed state. A suspended key is denied. `is_for_telemetry` is whether
+/// the request is for an ingest route. An unknown key is denied as `NotYetKnown` while this replica is
+/// behind, because a block that it lacks may add the key.
 fn look_up(
     api: &AgentApi,
     status: &watch::Receiver<StatusSnapshot>,

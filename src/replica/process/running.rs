@@ -160,8 +160,9 @@ impl CrossEpochState {
         self.needs_new_monitor = true;
     }
 
-    /// Starts the tasks that save lineage and source routes to disk. Also restarts the monitor if its
-    /// parameters, such as the window length, have changed. The new monitor replays the telemetry log.
+    /// Starts the tasks that save lineage and source routes to disk. Also restarts the monitor if
+    /// `needs_new_monitor` is set, or if its parameters, such as the window length, have changed. The new
+    /// monitor replays the telemetry log.
     async fn apply_genesis(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.start_saving().await;
         // The task outlives epochs, so it is started only once.
@@ -557,8 +558,9 @@ fn warn_if_interval_too_short(parameters: &Parameters) {
     }
 }
 
-/// Loads the plans and bundles that this replica served before its restart. The journal only has those after
-/// its newest checkpoint.
+/// Loads from the database the plans and bundles that this replica served before its restart. The journal
+/// only has those after its newest checkpoint. Plans that fail verification are left out. A database error is
+/// only logged, and gives an empty result.
 async fn load_served_documents(writer: &mut StoreWriter, roots: &Roots) -> RestoredDocuments {
     match writer.newest_documents(MAX_BUNDLES).await {
         Ok(NewestDocuments { plans, bundles }) => RestoredDocuments {

@@ -384,7 +384,8 @@ impl ReplicaStatusBuilder {
         self.rows.apply_changes(&mut self.snapshot.targets, &folded.changes, state);
     }
 
-    /// Records a block's findings and closed windows. Findings that also occur in a healthy system are hidden.
+    /// Records a block's findings and closed windows. Findings that also occur in a healthy system are
+    /// hidden: those of policies that only shrink an idle pool, and those of an autoscaling goal's witnesses.
     fn update_findings(&mut self, changes: &[FoldChange], state: &ReplicatedState) {
         let genesis = state.genesis();
         for change in changes {

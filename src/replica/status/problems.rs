@@ -63,7 +63,8 @@ impl SharedProblems {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the newest list of problems. Until there is one, they are inferred from `status`.
+    /// Returns the newest list of problems. Until there is one, they are inferred from `status`. If the list
+    /// is older than `MAX_AGE`, it gets a page about the hung control task, which replaces any other stall.
     pub(crate) fn current(&self, status: &StatusSnapshot) -> Vec<Problem> {
         let newest = self.lock().list.clone();
         let Some((mut problems, published)) = newest else { return infer_problems(status) };

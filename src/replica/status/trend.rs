@@ -65,8 +65,8 @@ impl Trend {
 
     /// Estimates when the value will reach `limit` at its current rate.
     ///
-    /// The history is split into thirds. Returns `None` unless the median moved towards `limit` by at least
-    /// `min_change / 2` from each third to the next.
+    /// The history is split into thirds. Returns `None` if it is too short, or unless the median moved
+    /// towards `limit` by at least `min_change / 2` from each third to the next.
     pub(crate) fn predict_crossing(&self, limit: i64, min_change: i64) -> Option<UnixMillis> {
         if self.past.len() < MIN_SAMPLES_FOR_SLOPE {
             return None;

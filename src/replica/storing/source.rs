@@ -68,7 +68,9 @@ impl BlockSource {
         }
     }
 
-    /// Returns the data for the next transaction, starting above the newest stored height.
+    /// Returns the blocks for the next transaction, which follow the height `stored`, or the checkpoint to
+    /// skip to if they are gone. They come from the first of these that has them: the previous epoch's
+    /// journal, the queue in memory, or a replay of this epoch's journal.
     pub(super) async fn next(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         // STORE-7: the previous epoch's remaining blocks come first, from its own journal.
         self.select_journal(stored);

@@ -163,7 +163,8 @@ pub(crate) async fn connect_at_startup(config: &StoreConfig) -> Result<Option<St
 }
 
 /// Connects, and waits a short time if another session holds the database's lock. Returns `None` for failures
-/// that the store task can retry later.
+/// that the store task can retry later. Fails if another process keeps the lock, the database has the wrong
+/// identity or tables, or it shows that the journal is an old copy.
 async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
     let stopwatch = Stopwatch::start();
     loop {

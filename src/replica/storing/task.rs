@@ -176,8 +176,9 @@ impl StoreTask {
         (task, StoreChannels { queue, heads: head_sender, progress: progress_receiver, breaker })
     }
 
-    /// Stores committed blocks until the replica stops, and reconnects after each failure. The caller has
-    /// already checked `startup_connection`, if any, against the journal.
+    /// Stores committed blocks until the replica stops, and reconnects after each failure. Fails only if
+    /// another process has taken over the database, or the database shows that the journal is an old copy.
+    /// The caller has already checked `startup_connection`, if any, against the journal.
     pub(crate) async fn run(
         mut self,
         mut startup_connection: Option<StoreWriter>,
@@ -531,7 +532,8 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Records the result of a retention sweep, and returns whether more data remains to be deleted.
+    /// Records the result of a retention sweep, and returns whether more data remains to be deleted. A
+    /// refused statement is only logged, and gives `false`. Any other error is returned.
     fn record_sweep(&self, swept: Result<SweepOutcome, ApplyError>) -> Result<bool, ConnectionFailure> {
         match swept {
             Ok(SweepOutcome { dropped, has_more }) => {

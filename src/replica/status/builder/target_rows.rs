@@ -118,7 +118,8 @@ impl TargetRowTracker {
         self.refresh_rows(touched, rows, state);
     }
 
-    /// Checks whether the agents of the next batch of targets are still active.
+    /// Updates, for the next `ROWS_PER_POLL` rows, when the target's agent last sent a request and since when
+    /// it has been silent. Successive calls cycle through all rows.
     pub(super) fn check_agents(
         &mut self,
         rows: &mut [TargetStatus],
