@@ -91,7 +91,8 @@ impl BacktestAgent {
         self.drain_receipts()
     }
 
-    /// Adopts the newest valid head that the replicas serve. Without one, the agent keeps the head that it has.
+    /// Adopts the newest valid head that the replicas serve. Without one, or if two conflict, the agent keeps
+    /// the head that it has. `since_begin` is the time since the start of the backtest.
     fn poll_heads<'a>(&mut self, feeds: impl Iterator<Item = &'a Feed>, since_begin: Millis) {
         let heads = feeds.filter_map(|feed| feed.head(self.trust.shard));
         let admitted = heads

@@ -94,7 +94,8 @@ struct ArrivalRow {
 }
 
 impl ArrivalColumns {
-    /// Finds the count column, and the columns that the duration model names.
+    /// Finds the count column, and the columns that the duration model `work` names. Fails if one of the
+    /// latter is missing, or if the table's only value column would be unused.
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let header_error = |why| TableError { line: table.header_line(), column: None, why };
         let mut durations = Vec::new();

@@ -70,7 +70,8 @@ pub struct BaselineScenario {
 }
 
 impl BaselineScenario {
-    /// Runs a scaling rule, starting with `workers` ready workers.
+    /// Runs a scaling rule, starting with `workers` ready workers, until all jobs are done or the scenario's
+    /// time limit is reached.
     pub fn measure(&self, workers: u32, rule: &mut dyn ScalingRule) -> BaselineResult {
         let mut queue = QueuePlant::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
         let step = self.step.as_millis().max(1);
@@ -339,8 +340,9 @@ impl TargetTrackingAutoscaler {
         Self { target_percent: target_percent.max(1), previous_totals: PoolTotals::default(), stabilizer }
     }
 
-    /// Returns the size that brings the utilisation to its target. `busy_ms` and `ready_ms` are the worker
-    /// times since the last run.
+    /// Returns the size that brings the utilisation to its target. `busy_ms` and `ready_ms` are the total
+    /// times for which workers were busy and ready since the autoscaler last ran. Returns the current size if
+    /// no worker was ready, or if the workers that are starting will be enough.
     fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
         let ready = queue.ready_workers();
         let starting = queue.starting_workers();

@@ -152,8 +152,9 @@ impl<'a> QueueLengthSearch<'a> {
             .unwrap_or(first)
     }
 
-    /// Runs the scenario with these settings, and returns a cached result if there is one. The result depends
-    /// on when the autoscaler first runs, so this tries each time in [`PHASES_MS`] and takes the median.
+    /// Returns the scenario's result with these settings, from the cache if it has one. The result depends on
+    /// when the autoscaler first runs, so this runs the scenario for each time in [`PHASES_MS`] and takes the
+    /// median.
     fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
         let (_, max) = self.bounds;
         let run_with_first_tick_at = |first_tick_ms| {

@@ -158,7 +158,8 @@ fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<
     Ok(())
 }
 
-/// Warns about selectors that can match series that the cluster does not store.
+/// Warns about the policy file's selectors that can match series that the cluster does not store. `in_force`
+/// is the cluster's current genesis, whose policies determine what it stores.
 fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
     // Under earlier rules, the cluster stores every series.
     if !in_force.rules.reports_carry_a_selection() {
@@ -259,7 +260,8 @@ impl HistoryReader {
     }
 
     /// Adds one page to `windows`, which also counts the pages that had each window. Returns the start of the
-    /// next page.
+    /// next page, or `None` if this is the last one in `period`. `metrics` has the names of the metrics,
+    /// separated by line feeds.
     async fn read_page(
         &mut self,
         metrics: &str,

@@ -116,8 +116,9 @@ impl RunObserver {
         }
     }
 
-    /// Records a finding of a policy that sizes a pool. Returns a line to print if the finding is the first to
-    /// show a bottleneck, which is a limit that more workers would not lift.
+    /// Records a finding of a policy that sizes a pool. Returns a line to print if the finding is the first
+    /// to show a bottleneck, which is a limit that more workers would not lift. After a finding without one,
+    /// the next bottleneck is reported again. `after` is the time since the start of the backtest.
     pub fn record_finding(
         &mut self,
         after: Millis,

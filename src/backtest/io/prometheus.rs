@@ -399,7 +399,8 @@ impl PrometheusReader {
         Ok(response.data.result)
     }
 
-    /// Sends a request, and retries it with exponential backoff while the server is overloaded.
+    /// Sends a request, and retries it up to `MAX_RETRIES` times while the server is overloaded. It waits as
+    /// long as the server asks, or else backs off exponentially, but never longer than `MAX_RETRY_WAIT`.
     async fn get<T: DeserializeOwned>(
         &mut self,
         path: &str,
@@ -423,7 +424,8 @@ impl PrometheusReader {
         }
     }
 
-    /// Returns a next step for each metric of the policy file that has no samples at all.
+    /// Returns a next step for each metric of the policy file that has no samples at all, up to
+    /// `MAX_SUGGESTIONS` of them.
     async fn suggest_mappings(&mut self, queries: &[MetricQuery], replays: &Replays) -> Vec<String> {
         const MAX_SUGGESTIONS: usize = 10;
         let coverage = replays.coverage.by_selector(&replays.file);

@@ -144,7 +144,8 @@ impl Replays {
         std::iter::once(&self.file).chain(&self.baseline).collect()
     }
 
-    /// Runs both replays to the end of `step`, whose length is `length`.
+    /// Passes `step`, whose length is `length`, to the replay of the policy file, and to that of the baseline
+    /// if there is one. The first call starts them.
     pub(crate) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), SettingsError> {
         let start = self.replayed.as_ref().map_or(step.end.minus(length), |replayed| replayed.start);
         // The replays start with the first step, which determines their start time.

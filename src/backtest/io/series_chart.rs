@@ -44,7 +44,7 @@ impl Default for RecordingChart {
 }
 
 impl RecordingChart {
-    /// Adds a sample. Consecutive findings form one incident, and incidents beyond the limit are only
+    /// Adds a sample. Consecutive findings form one incident, and incidents beyond `MAX_INCIDENTS` are only
     /// counted.
     pub fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
         self.series.push(sample.at, Interval::point(sample.value));

@@ -43,8 +43,9 @@ impl Subject {
     }
 }
 
-/// Returns the events of both replays, oldest first, each with the replays in which it happened. Plans are
-/// compared by their change, whichever policy made them.
+/// Returns the events of both replays, oldest first, each with the replays in which it happened. `file` has
+/// the events of the policy file under test, and `baseline` those of the policies that it is compared with.
+/// Plans are compared by their change, whichever policy made them.
 #[must_use]
 pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side, ReplayEvent)> {
     let mut unmatched_baseline: BTreeMap<Subject, VecDeque<ReplayEvent>> = BTreeMap::new();

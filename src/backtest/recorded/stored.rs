@@ -165,7 +165,8 @@ pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
     needed
 }
 
-/// Returns the policies that this window's statistics cannot answer, each with the reason.
+/// Returns the policies that this window's statistics cannot answer, each with the reason. Such a policy
+/// reads a mean or a quantile over several series, whose stored statistics cannot be combined.
 #[must_use]
 pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) -> Vec<(&'a Policy, String)> {
     let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
@@ -216,7 +217,7 @@ fn describe_missing_data(indicator: &Indicator) -> String {
 }
 
 /// Returns a summary that has exactly these statistics. Those that are absent get arbitrary values, which no
-/// policy reads.
+/// policy reads. Returns `None` if there is neither an increase nor a last value.
 fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
     let median = |statistic| statistics.get(&statistic).map(|value| value.median);
     // A series without an increase is a gauge.

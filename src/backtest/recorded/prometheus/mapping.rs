@@ -236,7 +236,7 @@ impl MetricQuery {
     }
 
     /// Builds the query for the Prometheus metric `name`. It extends the label `matchers` by the attributes
-    /// that all selectors in `usage` share.
+    /// on whose value all selectors in `usage` agree, if the label's name in Prometheus is certain.
     fn new(
         usage: &MetricUsage<'_>,
         name: &str,
