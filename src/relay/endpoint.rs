@@ -163,7 +163,8 @@ impl RelayEndpoint {
     }
 
     /// Reads, decodes and authorizes a request body, and then makes it durable in the queue. Returns the
-    /// outcome to send to the client. A tenant is the group of clients whose tokens permit the same sources.
+    /// outcome to send to the client. Memory and decoding are limited for each tenant, which is the group of
+    /// clients whose tokens permit the same sources.
     async fn ingest(
         &self,
         protocol: IngestProtocol,

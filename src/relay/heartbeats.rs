@@ -92,7 +92,7 @@ pub(crate) struct HeartbeatTaskInputs {
 }
 
 /// Posts a heartbeat. Returns the time to wait before the next one, and the sources that the replica reports
-/// as over their quota.
+/// as over their quota. A failed request gives a fixed wait and no sources.
 async fn post_heartbeat(
     client: &HttpClient,
     address: &str,

@@ -325,8 +325,9 @@ impl TopicReader {
         }
     }
 
-    /// Reads for at least [`END_OFFSETS_INTERVAL`], and until the offsets in `ends` are reached. Updates
-    /// `next`, the offset of the next record to read in each partition.
+    /// Reads for at least [`END_OFFSETS_INTERVAL`], and until the offsets in `ends` are reached. Returns
+    /// early at a shutdown, and fails if no record arrives for `STALLED_AFTER`. Updates `next`, the offset of
+    /// the next record to read in each partition.
     fn read_to(
         &mut self,
         consumer: &BaseConsumer,
@@ -367,7 +368,8 @@ impl TopicReader {
     }
 
     /// Starts a task that posts a record to the ingest endpoint, and retries while that is overloaded or
-    /// unavailable. The task returns the reason if the record is refused.
+    /// unavailable. The task returns the reason if the record is refused. No task is started for a record
+    /// without a payload, or for one older than `max_age`, which counts as lost.
     fn ingest_record(&mut self, record: &BorrowedMessage<'_>) {
         // A record without a payload is a tombstone, which holds no telemetry.
         let Some(body) = record.payload() else { return };

@@ -285,8 +285,8 @@ impl ReplicaSender {
         Ok(has_taken)
     }
 
-    /// Removes and returns the buffered request bodies that match the predicate. A client in backoff sends
-    /// one body at a time as a probe. If that body is removed, the client is allowed to send another.
+    /// Removes and returns the buffered request bodies for which `is_withdrawn` is true. A client in backoff
+    /// sends one body at a time as a probe. If that body is removed, the client is allowed to send another.
     fn remove_buffered(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
         // The usual case needs no allocation.
         if !self.buffered.iter().any(&is_withdrawn) {
@@ -331,7 +331,9 @@ impl ReplicaSender {
         }
     }
 
-    /// Handles the result of a send. Returns whether the queue may now have more bodies to take.
+    /// Handles the result of a send. A final response settles the body. Backpressure returns the client's
+    /// bodies to the queue, and backs off only that client. Any other failure keeps the body buffered, and
+    /// backs off the whole replica. Returns whether the queue may now have more bodies to take.
     async fn handle_result(
         &mut self,
         done: Result<(QueueEntry, SendResult, InFlightAttempt), tokio::task::JoinError>,
@@ -486,7 +488,8 @@ impl ReplicaSender {
     }
 }
 
-/// Posts one body to a replica. A request that gets no response is retried.
+/// Posts one body to a replica, once, and classifies the result. A request that gets no response gives
+/// `SendResult::Retry`.
 async fn send_body(
     client: &HttpClient,
     address: &str,

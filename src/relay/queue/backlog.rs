@@ -65,9 +65,11 @@ impl ClientBacklog {
         self.requeued.first().copied()
     }
 
-    /// Removes the body that [`Self::next_sequence`] returned, whose size is `bytes`.
+    /// Removes the body that [`Self::next_sequence`] returned, whose number is `sequence` and whose size is
+    /// `bytes`. `segments` is searched for the next body of this backlog's `client`.
     fn remove_next(&mut self, segments: &VecDeque<Segment>, client: &QueueClient, sequence: u64, bytes: u64) {
-        // Requeued bodies up to `last_requeued` go last. Sequence numbers start at 1, so 0 holds back none.
+        // Requeued bodies with numbers up to `last_requeued` are handed out last. This resets that rule:
+        // sequence numbers start at 1, so 0 covers no body.
         self.last_requeued = 0;
         let was_requeued = self.requeued.remove(&sequence);
         if was_requeued {
@@ -347,8 +349,8 @@ impl ReplicaBacklog {
         by_client.into_values().collect()
     }
 
-    /// Returns the number, total size and oldest arrival time of the bodies that have no final delivery
-    /// outcome yet.
+    /// Returns the number, total size and oldest arrival time of the bodies that are pending or in flight for
+    /// this replica.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
         /// A number that no body has, because sequence numbers start at 1.
         const NO_BODY: u64 = 0;

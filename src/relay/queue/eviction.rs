@@ -33,9 +33,10 @@ struct PreservedBody {
 }
 
 impl<D: Disk> RelayQueue<D> {
-    /// Deletes segments until the queue has space for `bodies` plus one spare segment. The spare space
-    /// receives copies of the bodies of clients that use little of the queue, so that those clients lose
-    /// nothing. If there is no such client, `append` frees the space instead.
+    /// Deletes segments until the queue has space for `bodies` plus one spare segment, or fewer than three
+    /// segments remain. The spare space receives copies of the bodies of clients that use little of the
+    /// queue, so that those clients lose nothing. If there is no such client, `append` frees the space
+    /// instead.
     pub(super) fn free_space_for(&mut self, bodies: &[QueuedRequest]) -> Result<(), DiskError> {
         // A body is stored with two HTTP headers, and may need a second record that names its client.
         let max_overhead_bytes = 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES;

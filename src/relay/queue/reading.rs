@@ -73,8 +73,8 @@ impl<D: Disk> RelayQueue<D> {
     /// Returns the next bodies for the replica with index `sender`, or an empty list if none are pending.
     /// Damaged and expired bodies are dropped and counted on the way.
     ///
-    /// # Errors
-    /// Returns [`DiskError`] if the disk cannot be read. The caller may retry.
+    /// # Errors Returns [`DiskError`] if the disk cannot be read before the first body is taken. The caller
+    /// may retry.
     pub fn dequeue(
         &mut self,
         sender: usize,
@@ -121,7 +121,8 @@ impl<D: Disk> RelayQueue<D> {
         Ok(taken)
     }
 
-    /// Reads a body through the read-ahead cache. A missing or damaged body is not an error (RELAY-7).
+    /// Reads a body through the read-ahead cache. A missing or damaged body is not an error, but gives a
+    /// result without an `entry` (RELAY-7).
     pub(super) fn read_body(&mut self, client: &QueueClient, sequence: u64) -> Result<BodyRead, DiskError> {
         const MISSING: BodyRead = BodyRead { record_bytes: 0, entry: None };
         let index = self.segments.partition_point(|segment| segment.last < sequence);

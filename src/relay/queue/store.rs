@@ -163,7 +163,8 @@ impl<D: Disk> RelayQueue<D> {
         self.broken.is_some()
     }
 
-    /// Records the final delivery outcome of a body that a sender took.
+    /// Records the final delivery outcome of a body that the sender for the replica with index `sender` took.
+    /// Does nothing if that body is not in flight.
     pub fn record_outcome(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
         let Some(replica) = self.replicas.get_mut(sender) else { return };
         let is_lost = outcome != DeliveryOutcome::Sent;
@@ -268,7 +269,7 @@ impl<D: Disk> RelayQueue<D> {
         (self.config.bytes / 16).min(MAX_SEGMENT_BYTES)
     }
 
-    /// Appends the bodies and any changed delivery progress, and then removes the segments that every replica
+    /// Appends the bodies and any cursors that have moved, and then removes the segments that every replica
     /// has received. A replica's cursor is the sequence number of its first undelivered body.
     fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         self.free_space_for(bodies)?;
