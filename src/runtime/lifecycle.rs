@@ -148,7 +148,8 @@ async fn wait_for_parent_exit(parent: Option<watch::Receiver<bool>>) {
 }
 
 /// Starts watching for the parent process to exit, if [`EXIT_WITH_PARENT_ENV`] is set. This process then
-/// exits within a bounded time after its parent, regardless of what it is doing.
+/// exits within a bounded time after its parent, regardless of what it is doing. The returned receiver
+/// becomes `true` when the parent exits, and is `None` if the variable is not set.
 pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
     static PARENT_EXIT_RECEIVER: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
     let watched = PARENT_EXIT_RECEIVER.get_or_init(|| {

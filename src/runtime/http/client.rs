@@ -260,7 +260,7 @@ impl HttpClient {
 
     /// Sends a request with any method. It uses the first of these credentials: an `Authorization` header in
     /// `headers`, the client's token, or a login in the address. A login is not sent to another machine
-    /// unencrypted.
+    /// unencrypted, unless the client was set to allow that.
     pub async fn send(
         &self,
         method: Method,
@@ -446,8 +446,8 @@ pub(crate) fn https_connector(
     Ok(HttpClient::with_ca(ca)?.shared.wrap_in_tls(ProxyConnector::from_env()))
 }
 
-/// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns
-/// `true` if the server has just recovered.
+/// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure, and so does
+/// a request that got no complete response. Returns `true` if the server has just recovered.
 pub fn record_attempt_outcome(attempt: InFlightAttempt, answer: &Result<HttpResponse, HttpError>) -> bool {
     match answer {
         Ok(HttpResponse { status, retry_after, .. })

@@ -23,7 +23,8 @@ pub async fn assert_matches_openapi(method: &str, target: &str, response: Respon
 }
 
 /// Returns how a response differs from the OpenAPI document, or `None` if it matches. The request is given as
-/// a method and a target, and the response as a status and a media type, which defaults to JSON.
+/// a method and a target, and the response as a status and a media type, which defaults to JSON. A body is
+/// validated only if it is JSON and has a documented schema.
 pub fn find_mismatch(
     document: &Value,
     (method, target): (&str, &str),

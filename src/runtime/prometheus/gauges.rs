@@ -86,8 +86,12 @@ impl GaugeQuery {
         )
     }
 
-    /// Returns the gauge's values at one of the times of a response. Pass the times in order. With a
-    /// `missing` value, that value replaces NaN and the series that have recently left the result.
+    /// Returns the gauge's values at one of the times of a response. Pass the times in order, because
+    /// `recent` remembers the series of earlier calls.
+    ///
+    /// If the query has a `missing` value, that replaces NaN and the series that have recently left the
+    /// result. Otherwise, and just after an outage of the server, both are left out. Fails if the server
+    /// warns that the response may be partial.
     pub fn read(
         &self,
         response: &Response<QueryResults>,
@@ -136,7 +140,8 @@ impl RecentSeries {
         self.last_seen.retain(|_, seen| at.since(*seen) <= kept_for);
     }
 
-    /// Returns a value for each recent series: its own in `values`, or `missing` if that is absent or NaN.
+    /// Returns a value for each recent series: its own in `values`, or `missing` if that is absent or NaN. If
+    /// there are no recent series, returns `missing` for one series without labels.
     fn fill_in(&self, values: &BTreeMap<Labels, f64>, missing: f64) -> BTreeMap<Labels, f64> {
         let mut filled = BTreeMap::new();
         for labels in self.last_seen.keys() {

@@ -33,7 +33,8 @@ impl KeyIdentity {
         Self { key, authorization, pins: RwLock::default() }
     }
 
-    /// Requires the server at `address` to prove that it holds the key `server`, on all later requests.
+    /// Requires the server at `address` to prove that it holds the key `server`, on all later requests. Does
+    /// nothing unless `address` is an HTTP or HTTPS URL with a host.
     pub(super) fn pin(&self, address: &Uri, server: PublicKey) {
         let Some(origin) = canonical_origin(address) else { return };
         // Each change is a single insertion, so a poisoned lock is harmless.

@@ -113,6 +113,7 @@ impl Drop for UnreadCall {
 }
 
 /// Serves a gRPC call by converting it to the equivalent OTLP/HTTP request, and converting the response back.
+/// A request that is no gRPC call gets HTTP status 505.
 pub(super) async fn respond(service: RequestService, request: Request<Incoming>) -> Response {
     let (mut head, body) = request.into_parts();
     if !is_call(&head.headers) {
