@@ -73,8 +73,8 @@ impl<D: Disk> RelayQueue<D> {
     /// Returns the next bodies for the replica with index `sender`, or an empty list if none are pending.
     /// Damaged and expired bodies are dropped and counted on the way.
     ///
-    /// # Errors Returns [`DiskError`] if the disk cannot be read before the first body is taken. The caller
-    /// may retry.
+    /// # Errors
+    /// Returns [`DiskError`] if the disk cannot be read before the first body is taken. The caller may retry.
     pub fn dequeue(
         &mut self,
         sender: usize,
